@@ -68,10 +68,10 @@ func snapshotForForks(w *v1alpha1.Workspace, of Checkpoint, access v1alpha1.Acce
 	}
 	// The name changes with each drop of history, so that no later fork uses a dropped checkpoint, or keeps it alive.
 	identity := fmt.Appendf(nil, "%s\n%d\n%d\n%s\n%s\n%s\n%s", w.UID, w.Status.DropHistory.Request, of.Number, of.Digest, access.PolicyName(), author, access.User)
-	prefix := strings.ReplaceAll(fmt.Sprintf("%.40s", w.Name), ".", "-")
+	prefix := strings.ReplaceAll(fmt.Sprintf("%.34s", w.Name), ".", "-")
 	return &v1alpha1.MountSnapshot{
 		ObjectMeta: metav1.ObjectMeta{
-			Namespace: w.Namespace, Name: fmt.Sprintf("%s-%d-%.5x", prefix, of.Number, sha256.Sum256(identity)),
+			Namespace: w.Namespace, Name: fmt.Sprintf("%s-%d-%.5x%s", prefix, of.Number, sha256.Sum256(identity), v1alpha1.ForForksSuffix),
 			Labels: map[string]string{v1alpha1.ForForksLabel: "true"},
 		},
 		Spec: v1alpha1.MountSnapshotSpec{Access: access, Workspace: &v1alpha1.WorkspaceRef{Name: w.Name, Checkpoint: of.Number, Digest: of.Digest}},

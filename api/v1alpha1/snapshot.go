@@ -13,6 +13,10 @@ import (
 // purge it when they drop that checkpoint from the history.
 const ForForksLabel = "mounts.datalayer.io/for-forks"
 
+// ForForksSuffix ends the name of such a snapshot. No policy shares a snapshot with such a name: it has the files of a
+// workspace, and another user could take the name once it is purged, while a MountBinding still names it.
+const ForForksSuffix = "--fork"
+
 // MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
 // Pod of the namespace can mount a fork of it. Deleting it does not affect mounted forks, and retains its content.
 //

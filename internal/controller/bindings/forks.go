@@ -23,7 +23,7 @@ type forkRecord struct {
 
 func newForkRecord(m desiredMount) forkRecord {
 	s := m.spec.snapshot
-	owner := v1alpha1.Access{User: s.Spec.User}
+	owner := v1alpha1.Access{Policy: s.Spec.Policy, User: s.Spec.User}
 	if s.Spec.Author != nil {
 		owner.Author = &v1alpha1.Author{Name: s.Spec.Author.Name}
 	}

@@ -2,6 +2,7 @@ package bindings
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -122,6 +123,9 @@ func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, req
 	if usesDefaultSecret {
 		request.Secret = datalayer.BridgeSecretName(request.Source)
 	}
+	if secretOf(request.Mount) != "" {
+		request.SecretPatterns = s.secretPatterns(pod.Namespace)
+	}
 	decision, denial := policy.Check(p.policy, vars, request)
 	if usesDefaultSecret && decision.OwnedSecretOnly {
 		denial = &grant.Refusal{Code: grant.CodePolicyDenied, Message: fmt.Sprintf(
@@ -129,6 +133,19 @@ func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, req
 			p.policy.Name, request.Secret)}
 	}
 	return decision, denial
+}
+
+// secretPatterns returns the patterns for Secrets of all policies that select a namespace.
+func (s *shared) secretPatterns(name string) (patterns []v1alpha1.Pattern) {
+	namespace, known := s.namespaces.Get("", name).(*corev1.Namespace)
+	if !known { // no binding gets a new mount meanwhile
+		return nil
+	}
+	for _, p := range s.policies.List() {
+		patterns = append(patterns, policy.SecretPatterns(p.(*v1alpha1.MountPolicy), namespace)...)
+	}
+	slices.Sort(patterns) // the cache has no order, and one of them goes into the status
+	return patterns
 }
 
 // currentDecision infers a policy's decision from the Pod's grant. It stands in while the policy is unknown, so that a

@@ -80,6 +80,23 @@ func TestARefusedMountLosesItsCopy(t *testing.T) {
 	f.expectCopy(pod, "keys", "")
 }
 
+func TestASecretThatAnotherPolicyGivesToAnotherUserIsNotCopied(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	f.allow(v1alpha1.Rule{Secret: &v1alpha1.SecretRule{Name: "$(user)-keys"}})
+	other := &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: "repositories"}}
+	other.Spec.Allow = []v1alpha1.Rule{{Git: &v1alpha1.GitRule{URL: "**", SecretNames: []string{"git-$(user)"}}}}
+	f.must(f.policies.Add(other))
+	f.createMountable("git-a-keys", "the token of a-keys")
+	o := f.createObject("o", byName(pod), secretMount("git-a-keys", "keys"))
+	f.update(o, func() { o.Spec.User = "git-a" })
+	f.expectCopy(pod, "git-a-keys", "")
+	f.expectRefused(pod, o, denied, "the pattern git-$(user) gives to another user")
+
+	other.Spec.NamespaceSelector.MatchLabels = map[string]string{"team": "elsewhere"}
+	f.expectCopy(pod, "git-a-keys", "the token of a-keys")
+}
+
 func TestTheTokenOfAServiceAccountIsNotCopied(t *testing.T) {
 	token := newSecret("token", "value")
 	token.Type, token.Labels = corev1.SecretTypeServiceAccountToken, map[string]string{v1alpha1.MountableLabel: "true"}

@@ -29,6 +29,10 @@ type Request struct {
 	Role string
 	// Snapshot and Workspace name what the mount starts from, unless it is the user's own. See [Request.StartFrom].
 	Snapshot, Workspace string
+	// snapshotIsPrivate means that no rule can share Snapshot.
+	snapshotIsPrivate bool
+	// SecretPatterns are those of the namespace's policies, from [SecretPatterns]. Check adds those of its own policy.
+	SecretPatterns []v1alpha1.Pattern
 	// AnySecret means that the source needs credentials, but the Secret is not known. The rule must then list at least
 	// one in its secretNames.
 	AnySecret bool
@@ -66,6 +70,7 @@ const Hint = ": `node-mounts can-i` lists what it allows"
 func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant.Refusal) {
 	var reason string // why the first rule for this source does not allow the request
 	var allowsOwnedSecret bool
+	r.SecretPatterns = slices.Concat(r.SecretPatterns, secretPatterns(p))
 	for i, allowed := range p.Spec.Allow {
 		rule := allowed.Flat()
 		if rule.Kind != r.Kind || !matchSource(rule.Source, vars, r.Kind, r.Source) {
@@ -130,7 +135,12 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 	listed := func(values []string, value string) bool {
 		return value == "" || slices.Contains(values, value) || slices.Contains(values, "*")
 	}
+	secret, rival := ambiguousSecret(rule, vars, r)
 	switch {
+	case rival != "":
+		return "with the Secret " + secret + ", which the pattern " + rival + " gives to another user", "a pattern for it that no other one overlaps"
+	case r.snapshotIsPrivate:
+		return "with the snapshot " + r.Snapshot + ", which is for its owner's forks", "a snapshot that can be shared"
 	case r.Kind == grant.KindImage && rule.Source == anySegments && vars.IsAuthor: // the CRD refuses other wildcards there
 		return "for a user", "the registry in image.reference"
 	case r.Mode == grant.ReadWrite && !info.ReadOnly && rule.ReadOnly:

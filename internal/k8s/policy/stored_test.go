@@ -51,3 +51,40 @@ func TestOnlyItsUserReadsAWorkspaceUnlessARuleSharesIt(t *testing.T) {
 		}
 	}
 }
+
+func TestNoRuleSharesTheSnapshotForForksOfACheckpoint(t *testing.T) {
+	const name = "app-12-0123456789" + v1alpha1.ForForksSuffix
+	ada, bob := v1alpha1.Access{User: "ada"}, v1alpha1.Access{User: "bob"}
+	base := &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}}
+	digest := "sha256:" + strings.Repeat("0", 64)
+	snapshotOf := func(owner v1alpha1.Access) *v1alpha1.MountSnapshot {
+		return &v1alpha1.MountSnapshot{
+			ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: name},
+			Spec:       v1alpha1.MountSnapshotSpec{Access: owner},
+			Status:     v1alpha1.MountSnapshotStatus{StoreID: "2", Base: base, Digest: digest},
+		}
+	}
+	workspace := &v1alpha1.Workspace{
+		ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "copy"},
+		Spec:       v1alpha1.WorkspaceSpec{Access: bob, Snapshot: &v1alpha1.SnapshotSource{Name: name}},
+		Status:     v1alpha1.WorkspaceStatus{Base: base, Snapshot: v1alpha1.BaseSnapshot{Ref: name + "@2@" + digest, Shared: true}},
+	}
+	for title, c := range map[string]struct {
+		access  v1alpha1.Access
+		stored  any
+		allowed bool
+	}{
+		"its user":                        {ada, snapshotOf(ada), true},
+		"another user":                    {bob, snapshotOf(ada), false},
+		"an author of the same name":      {v1alpha1.Access{Author: &v1alpha1.Author{Name: "ada"}}, snapshotOf(ada), false},
+		"a service without a user":        {v1alpha1.Access{}, snapshotOf(ada), false},
+		"that service's own":              {v1alpha1.Access{}, snapshotOf(v1alpha1.Access{}), true},
+		"another service's":               {v1alpha1.Access{}, snapshotOf(v1alpha1.Access{Policy: "other"}), false},
+		"a workspace that starts from it": {bob, workspace, false},
+	} {
+		refusal := policy.CheckUse(policy.Default(), c.access, c.stored)
+		if (refusal == nil) != c.allowed {
+			t.Errorf("%s: %v", title, refusal)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package policy
 
 import (
 	"slices"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
@@ -10,13 +11,12 @@ import (
 )
 
 // IsUsersSecret reports whether the policies that select a namespace name a Secret with $(user), and so give it to this
-// user. It is false if one of them also names it for everyone, as "bucket-keys" is although a user is called "bucket".
+// user. It is false if one of them also names it for everyone, as "bucket-keys" is although a user is called "bucket",
+// or gives it to another user too.
 func IsUsersSecret(policies []v1alpha1.MountPolicy, namespace metav1.Object, user, name string) bool {
 	var patterns []v1alpha1.Pattern
 	for i := range policies {
-		if Selects(&policies[i], namespace.GetLabels()) {
-			patterns = append(patterns, secretPatterns(&policies[i])...)
-		}
+		patterns = append(patterns, SecretPatterns(&policies[i], namespace)...)
 	}
 	isNamedWith := func(vars Variables) bool {
 		return slices.ContainsFunc(patterns, func(pattern v1alpha1.Pattern) bool {
@@ -25,10 +25,47 @@ func IsUsersSecret(policies []v1alpha1.MountPolicy, namespace metav1.Object, use
 		})
 	}
 	isShared := isNamedWith(Variables{Namespace: namespace.GetName()})
-	return !isShared && isNamedWith(Variables{User: user})
+	return !isShared && isNamedWith(Variables{User: user}) && findRival(patterns, user, name) == ""
 }
 
-// secretPatterns returns the patterns of the Secrets that a policy allows, as files or as credentials.
+// findRival returns a pattern that gives a Secret to another user than this one, or "". A user's name can have a part of
+// a pattern: "git-a-keys" is git-$(user) for "a-keys", and $(user)-keys for "git-a". Nothing says whose it is then.
+func findRival(patterns []v1alpha1.Pattern, user, name string) v1alpha1.Pattern {
+	for _, pattern := range patterns {
+		prefix, suffix, hasUser := strings.Cut(pattern, "$(user)")
+		rest, hasPrefix := strings.CutPrefix(name, prefix)
+		owner, hasSuffix := strings.CutSuffix(rest, suffix)
+		matches := hasUser && hasPrefix && hasSuffix
+		if matches && owner != "" && owner != EscapeUserInName(user) {
+			return pattern
+		}
+	}
+	return ""
+}
+
+// ambiguousSecret returns the request's Secret and the result of findRival, if the rule allows that Secret only because
+// of the user's name. Otherwise rival is "".
+func ambiguousSecret(rule v1alpha1.FlatRule, vars Variables, r Request) (secret string, rival v1alpha1.Pattern) {
+	secret, allowed := r.Secret, rule.Secrets
+	if r.Kind == grant.KindSecret {
+		secret, allowed = r.Source, []v1alpha1.Pattern{rule.Source}
+	}
+	anyone := vars
+	anyone.User = ""
+	if !matchName(allowed, vars, secret) || matchName(allowed, anyone, secret) {
+		return secret, ""
+	}
+	return secret, findRival(r.SecretPatterns, vars.User, secret)
+}
+
+// SecretPatterns returns the patterns of the Secrets that a policy allows in a namespace, as files or as credentials.
+func SecretPatterns(p *v1alpha1.MountPolicy, namespace metav1.Object) []v1alpha1.Pattern {
+	if !Selects(p, namespace.GetLabels()) {
+		return nil
+	}
+	return secretPatterns(p)
+}
+
 func secretPatterns(p *v1alpha1.MountPolicy) (patterns []v1alpha1.Pattern) {
 	for _, rule := range p.Spec.Allow {
 		flat := rule.Flat()

@@ -20,6 +20,8 @@ from ._workspaces import Workspaces
 from ._writes import Races, naming_arguments, object_name
 
 FOR_FORKS_LABEL = "mounts.datalayer.io/for-forks"
+# No policy shares a snapshot whose name ends like this.
+FOR_FORKS_SUFFIX = "--fork"
 # How long a snapshot is kept for a caller with a longer timeout.
 MAX_WAIT = 3600
 # By how much the caller's clock may be behind the cluster's.
@@ -125,4 +127,4 @@ def _name(workspace: Json, checkpoint: Checkpoint, access: Json) -> str:
     owner = access["policy"], access.get("author", {}).get("name", ""), access.get("user", "")
     identity = "\n".join(map(str, [workspace["metadata"]["uid"], drops, checkpoint.number, checkpoint.digest, *owner]))
     digest = hashlib.sha256(identity.encode()).hexdigest()[:10]
-    return object_name(checkpoint.workspace, f"{checkpoint.number}-{digest}")
+    return object_name(checkpoint.workspace[:34], f"{checkpoint.number}-{digest}{FOR_FORKS_SUFFIX}")
