@@ -353,3 +353,19 @@ func TestAPowerCutDuringARewindLosesNeitherState(t *testing.T) {
 	}
 	suspend(p)
 }
+
+func TestARewindRemovesNoFileThatOnlyTheCopyHasIntact(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	target := prepareRewind(p)
+	files := saveFiles(p, "victim")
+	flipByte(n, files["victim"])
+	requestRewind(p, target)
+	mustFailToRewind(p, records.ReasonDamaged, "victim")
+	mustReadAll(p, files)
+
+	rewind := mustRewind(p, target) // its save stores the file again
+	mustRewind(p, rewind.Previous.Number)
+	mustReadAll(p, files)
+}

@@ -68,22 +68,24 @@ func checkIsRestored(ctx context.Context, s Stack, t Tree) error {
 	return err
 }
 
-// CheckUpdate reads all chunks that [Update] would, so that its caller can find damage before it changes anything.
+// CheckUpdate reads all chunks that [Update] would, and those that it needs to undo that. So its caller can find damage
+// before it changes anything, and removes no file that only the directory has intact.
 //
 // Errors: ErrDamaged, and those of the chunks.
 func CheckUpdate(ctx context.Context, from, to Tree, o RestoreOptions) error {
-	old, err := compareTrees(ctx, from, to, o)
+	if err := readDiffering(ctx, from, to, o); err != nil {
+		return err
+	}
+	return readDiffering(ctx, to, from, o)
+}
+
+// readDiffering reads the listings of t, and the data of its files that other does not have.
+func readDiffering(ctx context.Context, t, other Tree, o RestoreOptions) error {
+	comparison, err := compareTrees(ctx, t, other, o)
 	if err != nil {
 		return err
 	}
-	if err := old.entries(ctx).each(func(*entry) error { return nil }); err != nil {
-		return err
-	}
-	wanted, err := compareTrees(ctx, to, from, o)
-	if err != nil {
-		return err
-	}
-	return wanted.entries(ctx).each(func(e *entry) error {
+	return comparison.entries(ctx).each(func(e *entry) error {
 		if !e.needsReading() {
 			return nil
 		}

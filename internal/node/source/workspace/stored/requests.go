@@ -118,7 +118,10 @@ func (c change) Verify(ctx context.Context) error {
 		if verifyErr := checkpoints.Verify(ctx, c.ref(c.to)); verifyErr != nil {
 			return verifyErr
 		}
-		return fmt.Errorf("the present state could not be restored from the store: %w", err)
+		if verifyErr := checkpoints.Verify(ctx, c.ref(c.from)); verifyErr != nil {
+			err = verifyErr
+		}
+		return fmt.Errorf("the present state could not be restored from the store, so repeat the rewind, which saves it again: %w", err)
 	}
 	return checkpoints.Verify(ctx, c.ref(c.to))
 }
