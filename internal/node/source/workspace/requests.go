@@ -57,6 +57,10 @@ func (w *workspace) failRewindLocked(request int64, cause error) {
 func (w *workspace) noteRequests(head Head) {
 	requests := head.Requests()
 	w.changeStatus(func(s *Status) {
+		// A remount reads the store without the workspace's turn, so its record can be older than the saver's last commit.
+		if requests.Rewind != 0 && requests.Rewind == s.EndedRewind {
+			return
+		}
 		w.pending = requests
 		if requests.Rewind != w.failedRewind.Request {
 			w.failedRewind = Failure{}
