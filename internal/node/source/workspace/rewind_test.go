@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing/synctest"
 
 	"golang.org/x/sys/unix"
@@ -190,11 +191,17 @@ func rewindToADamagedTarget(w *world) {
 
 // fillStore fails the steps that follow the creation of a new file in the store, until that is removed.
 func (n *node) fillStore() (undo func()) {
+	var mu sync.Mutex // or a read would fail for the file of a concurrent commit
 	return n.inject(func(_ context.Context, step string, run func() error) error {
+		if step != storeStep {
+			return run()
+		}
+		mu.Lock()
+		defer mu.Unlock()
 		before, _ := filepath.Glob(n.storeDir() + "/*/*.partial")
 		err := run()
 		after, _ := filepath.Glob(n.storeDir() + "/*/*.partial")
-		if step != storeStep || len(after) <= len(before) {
+		if len(after) <= len(before) {
 			return err
 		}
 		for _, partial := range after {
