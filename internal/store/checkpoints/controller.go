@@ -25,7 +25,7 @@ func updateReleased(ctx context.Context, series records.Series, change func(*rec
 }
 
 // withControllerLock calls change with a Writer for a workspace that no node has, and returns the head afterwards. The
-// next writer or controller takes that lock away, and is then protected as the successor of any superseded writer is.
+// next writer or controller preempts that lock, and is then protected as the successor of any superseded writer is.
 // Errors: ErrOpen, ErrNotLocked, and those of change.
 func withControllerLock(ctx context.Context, series records.Series, change func(Writer) error) (records.Record, error) {
 	id := rand.Text()

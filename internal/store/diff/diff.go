@@ -114,7 +114,7 @@ type directory struct {
 	scope scope
 }
 
-// change returns the change that a pair of its entries stands for.
+// change returns the change between a pair of its entries.
 func (d directory) change(p pair) change {
 	c := change{Change: layer.Change{Type: layer.Modified, Path: p.displayPath()}, pair: p, isInDeletedDir: d.after == nil}
 	if p.before == nil {

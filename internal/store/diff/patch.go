@@ -189,7 +189,7 @@ func (p *patcher) omit(at pair, c layer.Change) error {
 		return err
 	}
 	isInGit := c.Reason == layer.GitDirectory
-	if isInGit { // one line stands for the thousands of files in a repository
+	if isInGit { // one line covers the thousands of files in a repository
 		for prefix := range prefixes(at.path) {
 			if prefix != at.path && layer.PathRefusal(prefix) == layer.GitDirectory {
 				c.Path = prefix + "/"

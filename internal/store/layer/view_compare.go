@@ -203,7 +203,7 @@ func (n *Node) unstoredDir(name string) *Node {
 }
 
 // lineage identifies a directory across renames: it is the lowest directory of the base layers that it continues. The
-// zero value stands for none.
+// zero value means none.
 type lineage struct {
 	level int
 	key   string

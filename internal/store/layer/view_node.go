@@ -286,7 +286,7 @@ func (c *cursor) peek(ctx context.Context) (next string, _ error) {
 	return next, nil
 }
 
-// earlierName returns the name that sorts first. "" stands for none.
+// earlierName returns the name that sorts first. "" means none.
 func earlierName(a, b string) string {
 	if a == "" || b == "" {
 		return a + b

@@ -39,7 +39,7 @@ type Record struct {
 	Writer   Writer `json:"writer,omitzero"`
 	Released bool   `json:"released,omitempty"`
 	// ControllerLock is the ID with which the snapshot controller changes the packs of a workspace that is not open. It
-	// guards no unsaved changes, so the next writer or controller simply takes it away.
+	// guards no unsaved changes, so the next writer or controller simply preempts it.
 	ControllerLock string `json:"controller_lock,omitempty"`
 	// UsedAt is when a node last locked or released the workspace.
 	UsedAt time.Time `json:"used_at,omitzero"`
