@@ -81,9 +81,10 @@ def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: 
             mounts.drop_history(name, before=wrong)
     with pytest.raises(InvalidArgumentError, match="Pass a Checkpoint"):
         mounts.fork(cast(Any, first.number), "pod")
-    for note in ("two\nlines", "é" * 101):
-        with pytest.raises(InvalidArgumentError, match="200 bytes"):
+    for note in ("private\nlines", "private" + "é" * 97):
+        with pytest.raises(InvalidArgumentError, match="200 bytes") as raised:
             mounts.save_workspace(name, note=note)
+        assert "private" not in str(raised.value)
     with pytest.raises(PolicyDeniedError):
         mounts.rewind(name, first, user="bob")
     with pytest.raises(PolicyDeniedError):

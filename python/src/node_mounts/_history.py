@@ -1,5 +1,6 @@
 """The calls that change a workspace's history: saves, rewinds and drops."""
 
+import re
 import time
 from asyncio import CancelledError
 from collections.abc import Callable
@@ -7,7 +8,7 @@ from contextlib import suppress
 
 from ._api import Api
 from ._checkpoints import parse_checkpoint, select_checkpoint
-from ._errors import ApiError, NodeMountsError, WaitTimeoutError, mount_error
+from ._errors import ApiError, NodeMountsError, WaitTimeoutError, invalid_argument, mount_error
 from ._forks import Forks
 from ._types import Checkpoint, Json, Remains, Rewound
 from ._workspaces import Workspaces, warn_of_problems
@@ -15,6 +16,8 @@ from ._writes import naming_arguments
 
 # How long a call that has timed out or was interrupted waits for the cancellation of its rewind.
 CANCEL_TIMEOUT = 10
+# The API's limit on a Workspace's spec.saveNote.
+MAX_NOTE_BYTES = 200
 
 
 class History:
@@ -27,6 +30,8 @@ class History:
 
     async def save(self, workspace: str, note: str | None, user: str | None) -> Checkpoint:
         note = note or None  # a merge patch removes the last save's note with null
+        if note is not None:
+            _check_note(note)
 
         def keeps_notes(o: Json) -> bool:
             """The spec has room for one note, so that of a pending request must not be replaced."""
@@ -198,6 +203,14 @@ class _Request:
         if result["reason"] != "Completed":
             raise mount_error(result["reason"], result.get("message", ""))
         return result
+
+
+def _check_note(note: str) -> None:
+    """The API server's error would quote the note, which may be private."""
+    if not isinstance(note, str) or re.search(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", note):
+        raise invalid_argument("note", "the note is not one line of text")
+    if len(note.encode()) > MAX_NOTE_BYTES:
+        raise invalid_argument("note", "the note is too long")
 
 
 def _checkpoint(o: Json, fields: Json) -> Checkpoint:
