@@ -162,8 +162,9 @@ func (c *Workspaces) cancelRewind(ctx context.Context, sent *v1alpha1.Workspace,
 	return rewound, nil
 }
 
-// Remains lists what may still have files of a history that was dropped. So may backups of the store, forks, retained
-// snapshots, and snapshots that were taken of the workspace's Pod and target.
+// Remains lists what may still have files of a history that was dropped. So may backups of the store, forks,
+// workspaces that have started from one of its snapshots, retained snapshots, and snapshots that were taken of the
+// workspace's Pod and target.
 type Remains struct {
 	// Snapshots has the names of the workspace's MountSnapshots.
 	Snapshots []string `json:"snapshots"`

@@ -219,7 +219,8 @@ func describeRemains(remains client.Remains) string {
 	for _, writer := range remains.Recovered {
 		lines = append(lines, "the recovered changes of "+writer+", until spec.discard lists that writer")
 	}
-	lines = append(lines, "forks, retained snapshots, and snapshots that were taken of its Pod", "backups of the store")
+	lines = append(lines, "forks, mounted or not, and workspaces that have started from one of its snapshots",
+		"retained snapshots, and snapshots that were taken of its Pod", "backups of the store")
 	return strings.Join(lines, "\n  ")
 }
 

@@ -264,7 +264,8 @@ class Client:
     ) -> Diff:
         """Lists the changes in a snapshot or a checkpoint, `since` another one or else since the commit or image.
 
-        It leaves out .git and new files that the base's .gitignore ignores, unless `ignored` is true.
+        It leaves out .git and new files that the base's .gitignore ignores, unless `ignored` is true. A mounted
+        workspace's changes since its last save are in no checkpoint: call `save_workspace` first.
         """
         return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored))
 

@@ -82,7 +82,8 @@ class Rewound:
 class Remains:
     """What may still have files of a dropped history.
 
-    So may backups of the store, forks, retained snapshots, and snapshots that were taken of the workspace's Pod.
+    So may backups of the store, forks, workspaces that have started from one of its snapshots, retained snapshots, and
+    snapshots that were taken of the workspace's Pod.
     """
 
     snapshots: tuple[str, ...]
