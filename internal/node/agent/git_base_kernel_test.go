@@ -218,12 +218,14 @@ func TestABaseThatExceedsItsLimitHoldsBackNoChange(t *testing.T) {
 		t.Fatalf("the store has %v, and the head %+v", files, head)
 	}
 
-	limitBase(first.Node, head.BaseNeeds)
+	// The other node's checkout has other times and inodes, so it can need a few more bytes. A controller would allow those.
+	limit := head.BaseNeeds + 1024
+	limitBase(first.Node, limit)
 	next := second.RunningPod("next")
 	mustMount(next, app)
 	mustRead(next, "app/work", "final")
-	if size := pack.TotalSize(awaitGitBase(first.Node).Git.Packs); size > head.BaseNeeds {
-		t.Errorf("the base has %d bytes, under a limit of %d", size, head.BaseNeeds)
+	if size := pack.TotalSize(awaitGitBase(first.Node).Git.Packs); size > limit {
+		t.Errorf("the base has %d bytes, under a limit of %d", size, limit)
 	}
 }
 
