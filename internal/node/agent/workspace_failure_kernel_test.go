@@ -51,6 +51,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			old, p, m := lost.RunningPod("old"), n.RunningPod("new"), workspaceOf(n, scratch("w"))
 			mustMount(old, m)
 			write(old, "w/file", "saved")
+			write(old, "w/large", string(randomBytes(6*mebibyte))) // a small checkpoint would always have room
 			saved, want := mustSave(old, "w"), ""
 			lost.StopAgent()
 			if how != "without changes" {
@@ -62,6 +63,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			mustMount(p, m)
 			mustRead(p, "w/file", "saved")
 			mustHaveLost(p, "w", grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.Newest().SavedAt})
+			must(t, os.Remove(filepath.Join(p.VolumePath(), "w/large")))
 			var newest string
 			for range 4 { // until the checkpoint of the lost node has given way
 				newest = string(randomBytes(8 * mebibyte))
