@@ -119,7 +119,7 @@ func registries(t *testing.T, c *cluster) {
 	p, source := c.pod(t, "red", "ada"), "evil.example/a@sha256:"+strings.Repeat("a", 64)
 	image := v1alpha1.Mount{Target: "t", Image: &v1alpha1.ImageSource{Reference: source}}
 	c.letUseDefault(t, ada(), func() {
-		c.run(t, ada(), 1, "can-i --kind image --source "+source, "name the registry")
+		c.run(t, ada(), 1, "can-i --kind image --source "+source, "needs the registry in image.reference")
 		if c.ask(t, ada(), request(ada(), "default", p, image)) != "" {
 			t.Error("the policy default lets Ada choose the registry")
 		}

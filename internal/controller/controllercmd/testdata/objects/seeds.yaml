@@ -54,6 +54,8 @@ spec:
           size: 1Gi
           saveIntervalSeconds: 5
           attempt: 1
+          idleTTLSeconds: 86400
+          history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
     - {target: image, workspace: {name: from-image, template: {image: {reference: example.org/a}}}}
     - {target: fork, workspace: {name: from-snapshot, template: {snapshot: {name: a, secretName: git}}}}
     - {target: empty, workspace: {name: from-nothing, template: {empty: {}}}}
@@ -106,6 +108,11 @@ status:
 ---
 kind: MountSnapshot
 spec:
+  user: mallory
+  workspace: {name: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
+---
+kind: MountSnapshot
+spec:
   author: {name: mallory, groups: [users]}
   workspace: {name: a, recovered: a}
 status:
@@ -122,6 +129,11 @@ spec:
   saveRequest: 2
   takeover: a
   discard: [b]
+  idleTTLSeconds: 86400
+  history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
+  saveNote: a
+  rewind: {request: 2, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
+  dropHistory: {request: 2, before: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
 status:
   conditions:
     - {type: Ready, status: "True", reason: Mounted, message: a, observedGeneration: 1, lastTransitionTime: "2026-01-01T00:00:00Z"}
@@ -149,6 +161,19 @@ status:
   saveRequest: 1
   saveRequestError: a
   recovered: [{writer: a, podName: a, bytes: 1}]
+  lastUsedAt: "2026-01-01T00:00:00Z"
+  target: a
+  keptCheckpoints: 1
+  checkpoint: &checkpoint
+    number: 2
+    digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
+    savedAt: "2026-01-01T00:00:00Z"
+    note: a
+    addedBytes: 1
+    rewoundTo: 1
+  saveRequestCheckpoint: *checkpoint
+  rewind: {request: 1, reason: Completed, message: a, checkpoint: *checkpoint, previous: *checkpoint}
+  dropHistory: {request: 1, reason: Completed, message: a}
 ---
 kind: Workspace
 spec:
@@ -185,6 +210,7 @@ data:
     image: {reference: example.org/a}
     snapshot: {name: a, secretName: git}
     size: 1Gi
+    history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
   bytes: 1
   reason: Deleted
   deletedAt: "2026-01-01T00:00:00Z"
