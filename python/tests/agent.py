@@ -69,6 +69,7 @@ class Agent:
         self.snapshot_failure = ""
         self.save_report: Json = {}  # while it is set, no workspace is saved
         self.can_grow = True  # whether an existing copy gets a larger size
+        self.refusal = ""  # the reason with which rewinds and drops of history end; without one, they stay pending
         self.paused = False
         self._cluster = cluster
         self._path = f"/api/v1/namespaces/{cluster.namespace}/pods/{self.pod}"
@@ -142,7 +143,19 @@ class Agent:
             report["requested"] = {"number": request["number"]}
             if self.snapshot_failure:
                 report["requested"]["failure"] = self._snapshot({})
+        if request and self.refusal:
+            report |= self._refuse(self._directory(copy["workspace"]))
         return report
+
+    def _refuse(self, directory: Path) -> Json:
+        """Ends the pending requests, and returns what the report has of that."""
+        for kind in ("rewind", "drop"):
+            head = read_head(directory)
+            if head.get(kind, {}).get("pending"):
+                result = {"request": head[kind]["request"], "reason": self.refusal, "message": "the node's details"}
+                commit(directory, head | {kind: result})
+        head = read_head(directory)
+        return {"record": head["number"], "rewind": head.get("rewind", {}).get("request", 0)}
 
     def _mount_copy(self, m: Json) -> bool:
         if (key := copy_key(m)) not in self._copies:

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from agent import Agent
+from agent import Agent, read_head, workspace_directory
 from cluster import GUIDE, NAMESPACE, Cluster, until
 from kubernetes import config
 from repository import URL, Repository
@@ -167,6 +167,32 @@ def final_save_fails(w: World) -> None:
     w.client.unmount(w.pod, "work")
 
 
+def size_is_not_applied(w: World) -> None:
+    w.mount(Empty("work", size="32Mi")).unmount(w.pod, "work")
+    w.agent.can_grow = False
+    w.mount(Empty("work", size="64Mi"))
+
+
+def mount_with_checkpoint(w: World) -> int:
+    """Returns the number of that checkpoint."""
+    w.mount(w.workspace()).unmount(w.pod, "work")
+    w.mount(w.workspace())
+    return int(read_head(workspace_directory(w.cluster, w.name))["checkpoints"][-1]["number"])
+
+
+def node_refuses_rewind(reason: str) -> Callable[[World], object]:
+    def scenario(w: World) -> None:
+        w.agent.refusal = reason
+        w.client.rewind(w.name, mount_with_checkpoint(w))
+
+    return scenario
+
+
+def drop_fails(w: World) -> None:
+    w.agent.refusal = "DropHistoryFailed"
+    w.client.drop_history(w.name, before=mount_with_checkpoint(w))
+
+
 def workspace_has_another_base(w: World) -> None:
     w.mount(w.workspace())
     w.mount(w.workspace(git=URL))
@@ -227,6 +253,22 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (lambda w: w.client.workspace("typo"), "MountError WorkspaceNotFound", ".*no workspace 'typo'", "Correct the name"),
     (workspace_is_being_deleted, "MountError Terminating", "work: .* is being deleted", r"unmount\(\)"),
     (save_fails, "MountError SaveFailed", "the node's details", r"save_workspace\(\)"),
+    (size_is_not_applied, "MountError NotGrown", "work: .*32Mi", r"unmount\(\)"),
+    (
+        lambda w: w.client.rewind(w.name, mount_with_checkpoint(w) + 100),
+        "CheckpointNotFoundError CheckpointNotFound",
+        ".*nearest",
+        r"checkpoints\(\)",
+    ),
+    (node_refuses_rewind("WorkspaceBusy"), "WorkspaceBusyError WorkspaceBusy", ".*the node's details", "process"),
+    (node_refuses_rewind("RewindFailed"), "MountError RewindFailed", ".*the node's details", "the message"),
+    (drop_fails, "MountError DropHistoryFailed", ".*the node's details", "the message"),
+    (
+        lambda w: w.client.rewind(w.name, mount_with_checkpoint(w), timeout=1),
+        "WaitTimeoutError RequestCanceled",
+        "timed out",
+        "never will",
+    ),
     (workspace_is_in_use, "WaitTimeoutError WorkspaceInUse", "work: timed out: the node's details", r"take_over\(\)"),
     (deletion_waits, "WaitTimeoutError Terminating", "timed out: the Pod pod-.* still has ws-", r"unmount\(\)"),
     (final_save_fails, "WaitTimeoutError SaveFailed", "timed out: the final save .* not stored: .*is full", "keeps"),
