@@ -92,7 +92,7 @@ func newOfflineReader(t *testing.T) reader {
 	repo.Git("--work-tree="+assets+"/repository", "add", "--all")
 	// The source release lacks the repository's .gitignore.
 	must(t, os.WriteFile(root+"/.gitignore", []byte("*.egg-info/\n__pycache__/\n"), 0o644))
-	repo.Git("--work-tree="+root, "add", ".gitignore")
+	repo.Git("--work-tree="+root, "add", root+"/.gitignore")
 	repo.Git("tag", "0.5.1", repo.Commit("main", repo.Git("write-tree")))
 	server := &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(n.Address() + ":" + ports.Reserve(t))}
 	server.Start(t, root)
