@@ -367,3 +367,8 @@ func (w *workspace) checkAndRecord() records.Record {
 	check(w.t, err)
 	return head
 }
+
+func TestMain(m *testing.M) {
+	packtest.StartCodecs()
+	m.Run()
+}

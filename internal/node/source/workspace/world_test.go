@@ -28,7 +28,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
-	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/internal/store/storage"
@@ -44,15 +44,8 @@ const (
 	retryDelay = 30 * time.Second
 )
 
-// TestMain makes package pack create its compressor. That has channels, which would otherwise belong to the synctest
-// bubble of the first test.
 func TestMain(m *testing.M) {
-	dir := pack.Dir{Storage: &storagetest.Memory{}, Path: "packs"}
-	writer := pack.NewWriter(dir, pack.WriterOptions{NewName: records.Record{}.NewPackName, MaxBytes: pack.NoLimit})
-	if _, err := writer.Put(context.Background(), make([]byte, 1000)); err != nil {
-		panic(err)
-	}
-	writer.Abort(context.Background())
+	packtest.StartCodecs()
 	m.Run()
 }
 
