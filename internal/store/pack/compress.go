@@ -42,6 +42,15 @@ func newDecoder() *zstd.Decoder {
 	return decoder
 }
 
+// encode returns the smaller form of a chunk: plain itself, or its compressed bytes in *scratch.
+func encode(plain []byte, scratch *[]byte) (stored []byte, how encoding) {
+	*scratch = sharedEncoder().EncodeAll(plain, (*scratch)[:0])
+	if len(*scratch) < len(plain) {
+		return *scratch, encodingZstd
+	}
+	return plain, encodingRaw
+}
+
 // decode returns the plain bytes of a chunk, in buf if that has the capacity, and reports whether they have its digest.
 func decode(e entry, stored, buf []byte) (plain []byte, isIntact bool) {
 	if e.encoding == encodingRaw {

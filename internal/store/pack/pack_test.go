@@ -184,6 +184,43 @@ func TestTheLimitCountsEveryByteAndLeavesTheWriterUsable(t *testing.T) {
 	}
 }
 
+func TestChunksThatAreCompressedInTheBackgroundKeepTheirOrderAndTheExactLimit(t *testing.T) {
+	f := &fixture{TB: t}
+	var chunks [][]byte
+	for i := range 200 {
+		chunks = append(chunks, text(i, 1+i*10), noise(i, 100+i*100))
+	}
+	chunks[99] = noise(99, pack.MaxChunk) // too large for the queue
+	size := pack.TotalSize(f.write(pack.WriterOptions{}, chunks...))
+
+	w := f.writer(pack.WriterOptions{MaxBytes: size})
+	var digests []pack.Digest
+	var buffer []byte // which the writer must not keep
+	for _, data := range chunks {
+		buffer = append(buffer[:0], data...)
+		d, err := w.Put(t.Context(), buffer)
+		check(t, err)
+		digests = append(digests, d)
+	}
+	if w.Bytes() != size {
+		t.Errorf("the writer counts %d bytes, want %d", w.Bytes(), size)
+	}
+	if _, err := w.Put(t.Context(), []byte{1}); !errors.Is(err, pack.ErrLimit) {
+		t.Errorf("one more chunk returns %v", err)
+	}
+	packs, err := w.Finish(t.Context())
+	check(t, err)
+	r := f.open(packs...)
+	f.wantIntact(r, chunks...)
+	set := r.NewSet()
+	for _, d := range digests {
+		set.Add(d)
+	}
+	if !slices.Equal(slices.Collect(set.Chunks(packs[0].Name)), digests) {
+		t.Error("the pack has the chunks in another order")
+	}
+}
+
 func TestAFlippedByteCostsAtMostOneChunkAndVerifyFindsIt(t *testing.T) {
 	f := &fixture{TB: t}
 	chunks := [][]byte{text(1, 30), noise(1, 50), text(2, 9), {7}}

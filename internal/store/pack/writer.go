@@ -49,7 +49,8 @@ type WriterOptions struct {
 // Writer streams chunks into new packs. It implements Sink, and is safe for concurrent use. It takes a few MiB of
 // the heap, and up to 132 bytes of Dir.Tables for each chunk that it has stored. It creates no file before the first.
 //
-// After an error of the storage, all later calls fail too. After ErrLimit or ErrDamaged, it can still be used.
+// A chunk reaches the storage some calls later, or in Finish. After an error of the storage, all later calls fail too.
+// After ErrLimit or ErrDamaged, it can still be used.
 type Writer struct {
 	dir     Dir
 	options WriterOptions
@@ -58,6 +59,7 @@ type Writer struct {
 	stored    *table.Map[Digest, struct{}]
 	maxChunks int64 // that it may store
 	bytes     int64 // of all packs, including the current one
+	queue     queue // the chunks that are in no pack yet
 	finished  []Pack
 	current   *packFile // nil between packs
 	pending   []byte    // the end of the current pack, which is not written yet
@@ -97,7 +99,7 @@ func (w *Writer) hasLocked(d Digest) bool {
 func (w *Writer) Bytes() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.bytes
+	return w.bytes + w.queue.bytes()
 }
 
 // StoredBytes returns the size of the new packs that the storage has accepted so far.
@@ -118,11 +120,17 @@ func (w *Writer) Put(ctx context.Context, data []byte) (Digest, error) {
 	if w.err != nil || w.hasLocked(d) {
 		return d, w.err
 	}
-	w.scratch = sharedEncoder().EncodeAll(data, w.scratch[:0])
-	if len(w.scratch) < len(data) {
-		return d, w.addLocked(ctx, d, encodingZstd, w.scratch)
+	// Near the limit, only its compressed size shows whether a chunk fits. A large one would multiply the memory.
+	isSureToFit := int64(len(data))+Overhead <= w.options.MaxBytes-w.bytes-w.queue.maxBytes
+	if !isSureToFit || len(data) > batchSize {
+		stored, how := encode(data, &w.scratch)
+		return d, w.addLocked(ctx, d, how, stored)
 	}
-	return d, w.addLocked(ctx, d, encodingRaw, data)
+	if err := w.admitLocked(ctx, d); err != nil {
+		return d, err
+	}
+	w.queue.push(d, data)
+	return d, w.dequeueLocked(ctx, maxBatches)
 }
 
 // Copy stores a chunk of a Reader, unless Has is true for it. It verifies the chunk, and does not compress it again.
@@ -141,17 +149,54 @@ func (w *Writer) Copy(ctx context.Context, from *Reader, d Digest) error {
 	return w.addLocked(ctx, d, c.encoding, c.stored)
 }
 
+// addLocked stores an encoded chunk after those of the queue.
 func (w *Writer) addLocked(ctx context.Context, d Digest, how encoding, stored []byte) error {
+	if err := w.drainLocked(ctx); err != nil {
+		return err
+	}
+	if int64(len(stored))+Overhead > w.options.MaxBytes-w.bytes {
+		return fmt.Errorf("%w: it needs more than %d bytes", ErrLimit, w.options.MaxBytes)
+	}
+	if err := w.admitLocked(ctx, d); err != nil {
+		return err
+	}
+	return w.appendLocked(ctx, d, how, stored)
+}
+
+// admitLocked counts a chunk as stored. From then on it reaches a pack, or else w.err fails the whole Writer.
+func (w *Writer) admitLocked(ctx context.Context, d Digest) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
-	}
-	size := int64(len(stored)) + Overhead
-	if size > w.options.MaxBytes-w.bytes {
-		return fmt.Errorf("%w: it needs more than %d bytes", ErrLimit, w.options.MaxBytes)
 	}
 	if int64(w.stored.Len()) >= w.maxChunks {
 		return ErrTooManyChunks
 	}
+	w.stored.Set(d, struct{}{})
+	return nil
+}
+
+// drainLocked appends all chunks of the queue.
+func (w *Writer) drainLocked(ctx context.Context) error {
+	w.queue.start()
+	return w.dequeueLocked(ctx, 0)
+}
+
+// dequeueLocked appends the oldest of the started batches, until only keep are left.
+func (w *Writer) dequeueLocked(ctx context.Context, keep int) error {
+	for len(w.queue.started) > keep {
+		b := w.queue.pop()
+		for _, c := range b.chunks {
+			if err := w.appendLocked(ctx, c.digest, c.encoding, b.data[c.start:c.end]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// appendLocked adds an admitted chunk to the current pack.
+func (w *Writer) appendLocked(ctx context.Context, d Digest, how encoding, stored []byte) error {
+	size := int64(len(stored)) + Overhead
 	if w.err = w.makeRoomLocked(ctx, size); w.err != nil {
 		return w.err
 	}
@@ -160,7 +205,6 @@ func (w *Writer) addLocked(ctx context.Context, d Digest, how encoding, stored [
 	p.Size += size
 	p.Chunks++
 	w.pending = append(w.pending, stored...)
-	w.stored.Set(d, struct{}{})
 	w.bytes += size
 	return nil
 }
@@ -207,6 +251,9 @@ func (w *Writer) commitLocked(ctx context.Context) error {
 func (w *Writer) Finish(ctx context.Context) ([]Pack, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.err == nil {
+		w.err = w.drainLocked(ctx)
+	}
 	if w.err == nil && w.current != nil {
 		w.err = w.commitLocked(ctx)
 	}
