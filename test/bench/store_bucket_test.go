@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
+	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -62,6 +64,7 @@ type storeBucketResult struct {
 	smallSave, resticSmall     transfer
 	restore, resticRestore     transfer
 	idle, day                  storetest.Counts
+	idleInquiries              int // the requests among idle that a node makes without any workspace
 	drain                      time.Duration
 	agentPeakRSS, proxyPeakRSS int64
 	took                       time.Duration
@@ -233,8 +236,17 @@ func (w *storeBucketWorld) measureDay(out *storeBucketResult) {
 	w.mount(w.pods[0], m)
 	w.save(w.pods[0])
 	await.Expiry(idleIntervals * idleInterval) // for a prune that the day has left
+	var inquiries atomic.Int64
 	w.front.ResetCounts()
+	w.front.SetFaults(func(r storetest.Request) storetest.Fault {
+		if strings.Contains(r.Key, inquiry.Dir) {
+			inquiries.Add(1)
+		}
+		return storetest.None
+	})
 	await.Expiry(w.scale.idle)
+	w.front.SetFaults(storetest.NoFaults)
+	out.idleInquiries = int(inquiries.Load())
 	out.idle = w.front.Counts()
 	must(w.b, w.pods[0].clear())
 }
