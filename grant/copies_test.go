@@ -44,7 +44,7 @@ func TestTheUserAndTheFileModeAreHashedButTheRequestIsNot(t *testing.T) {
 	const entry = `[{"kind":"secret","source":"keys","target":"t"%s}]`
 	plain := Decode(fmt.Sprintf(entry, ""))
 	for fields, hashed := range map[string]bool{
-		`,"user":"0a-1"`: true, `,"file_mode":"0440"`: true, `,"request":"binding/ada","missing":"repo"`: false,
+		`,"user":"0a-1"`: true, `,"file_mode":"0440"`: true, `,"request":"binding/ada","missing":"repo"`: false, `,"secret_version":"7"`: false,
 	} {
 		set := Decode(fmt.Sprintf(entry, fields))
 		encoded, err := Encode(set.Mounts)

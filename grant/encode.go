@@ -45,8 +45,8 @@ func encodeSet(hash string, items [][]byte) (string, error) {
 }
 
 // Hash returns the hash of a set of cleaned mounts, as 16 lower-case hex digits. It does not depend
-// on the order of the mounts, and does not cover UID, Kind, Request and Missing. Of several mounts with
-// the same target, only the first counts.
+// on the order of the mounts, and does not cover UID, Kind, Request, Missing and SecretVersion. Of several
+// mounts with the same target, only the first counts.
 func Hash(mounts []Mount) string {
 	sorted := slices.Clone(mounts)
 	slices.SortStableFunc(sorted, byTarget)
@@ -80,5 +80,7 @@ func encodeMount(m Mount) []byte { return canonical(m.members()) }
 func (m Mount) members() object {
 	members := m.hashedMembers()
 	members["kind"], members["uid"] = m.Kind, m.UID
-	return members.withOptional(object{"revision": m.Revision, "secret": m.Secret, "request": m.Request, "missing": m.Missing})
+	return members.withOptional(object{
+		"revision": m.Revision, "secret": m.Secret, "secret_version": m.SecretVersion, "request": m.Request, "missing": m.Missing,
+	})
 }

@@ -36,6 +36,9 @@ type Mount struct {
 	// Secret is the name of a Secret that the Pod owns, or "" if none is needed. For KindSecret it is
 	// the Secret to read in place of Source, such as a copy of it.
 	Secret string
+	// SecretVersion is an opaque version of the content of a KindSecret, or "". When it changes, the agent updates the
+	// files at once, and not only at its next resync. It has at most 128 printable ASCII characters, and is not hashed.
+	SecretVersion string
 	// Owner is "UID:GID" in decimal, or "" for the user and group that the Pod runs as. It owns a home
 	// folder that the grant creates, and the files of a bucket, a bridge, a Secret or a copy.
 	Owner string
@@ -185,7 +188,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		{CodeInvalidGrant, []string{"mode", "allow_exec"}, e.cleanMode},
 		{CodeInvalidSource, []string{"source"}, e.cleanSource},
 		{CodeInvalidSource, []string{"revision"}, e.cleanRevision},
-		{CodeSecretRefused, []string{"secret"}, e.cleanSecret},
+		{CodeSecretRefused, []string{"secret", "secret_version"}, e.cleanSecret},
 		{CodeInvalidGrant, []string{"owner"}, e.cleanOwner},
 		{CodeInvalidGrant, []string{"size", "snapshot"}, e.cleanCopyOnWrite},
 		{CodeInvalidGrant, []string{"branch", "depth"}, e.cleanHistory},
@@ -269,6 +272,10 @@ func (e entry) cleanSecret(m *Mount) (problem string) {
 	if m.Secret != "" && !validObjectName(m.Secret) {
 		// The value is never quoted: a user may have pasted the secret itself.
 		return "secret is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
+	}
+	m.SecretVersion = e.text["secret_version"]
+	if m.SecretVersion != "" && !consistsOf(m.SecretVersion, 128, isPrintable) {
+		return "secret_version is not printable ASCII of at most 128 characters"
 	}
 	return ""
 }

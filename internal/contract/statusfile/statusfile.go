@@ -29,6 +29,8 @@ const (
 type Status struct {
 	// Mounted are the sorted targets. A target is added after its mount, and removed before its unmount.
 	Mounted []string `json:"mounted,omitempty"`
+	// Secrets are those of Mounted that have the kind secret.
+	Secrets []string `json:"secrets,omitempty"`
 	// Failed is keyed like grant.Status.Failed.
 	Failed map[string]grant.Code `json:"failed,omitempty"`
 	// Incomplete has each mounted target whose request (grant.Mount.Request) is incomplete. The value is one other

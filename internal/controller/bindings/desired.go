@@ -359,6 +359,9 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 		if !state.direct {
 			desired.Secret = secretCopyName(pod, desired.original)
 		}
+		if m.Kind == grant.KindSecret {
+			desired.SecretVersion = state.version
+		}
 	}
 	return desired, nil
 }

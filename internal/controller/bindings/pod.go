@@ -59,6 +59,7 @@ func (s *shared) agentStatus(pod *corev1.Pod) (status grant.Status, upToDate boo
 func containsMount(mounts []grant.Mount, m grant.Mount) bool {
 	return slices.ContainsFunc(mounts, func(other grant.Mount) bool {
 		other.UID, other.Request, other.Missing = m.UID, m.Request, m.Missing
+		other.SecretVersion = m.SecretVersion
 		return other == m
 	})
 }

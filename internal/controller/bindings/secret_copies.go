@@ -38,6 +38,7 @@ type secretUse struct {
 	// revoked is true if a Secret with the copy's name has other content. The existing entries are then removed too.
 	revoked bool
 	problem string // why the mounts do not work, for the status and an Event
+	version string // the resource version of the original that the copy has, or ""
 }
 
 // secretCopyState is the state of one original for one Pod.
@@ -85,8 +86,19 @@ func (s *shared) secretCopyStateOf(pod *corev1.Pod, original string) (state secr
 	state, known = states[original]
 	if !known {
 		state.direct = s.grantReads(pod, original)
+		state.version = s.grantedVersion(pod, original)
 	}
 	return state, known
+}
+
+// grantedVersion returns the version of an original that a Pod's grant has announced, or "".
+func (s *shared) grantedVersion(pod *corev1.Pod, original string) string {
+	for _, m := range s.managedMounts(pod) {
+		if m.Kind == grant.KindSecret && originalOf(pod, m) == original {
+			return m.SecretVersion
+		}
+	}
+	return ""
 }
 
 // secretCopyReconciler keeps a Pod-owned copy of each Secret that a Pod's mounts name and that has opted in with
@@ -184,11 +196,11 @@ func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, o
 	hasChanged := !known || watched != state.watched
 	isRetryDue := !state.retryAt.IsZero() && !r.Clock.Now().Before(state.retryAt)
 	if hasChanged || isRetryDue {
-		use, copiedVersion := r.sync(ctx, pod, original, state.secretUse)
+		use := r.sync(ctx, pod, original, state.secretUse)
 		// After a failure no event may follow: a Secret without the label is not watched, and may yet be created with
 		// the Pod as its owner.
 		failed := !use.synced || use.problem != ""
-		watchIsBehind := !use.direct && copiedVersion != watched
+		watchIsBehind := !use.direct && use.version != watched
 		state = secretCopyState{secretUse: use, watched: watched, poll: failed || watchIsBehind, backoff: state.backoff}
 	}
 	// The copies are not watched either. If a user deletes one, the only sign is that the agent refuses the mount.
@@ -218,8 +230,7 @@ func originalOf(pod *corev1.Pod, m grant.Mount) string {
 }
 
 // sync reads an original, and writes or deletes the Pod's copy. previous is how the Pod has used the original so far.
-// copiedVersion is the resource version that it copied, if any.
-func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, name string, previous secretUse) (use secretUse, copiedVersion string) {
+func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, name string, previous secretUse) secretUse {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
 	needsNoCopy := secretUse{direct: true, synced: true}
@@ -228,19 +239,19 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, name s
 	case apierrors.IsNotFound(err):
 		original = nil
 	case apierrors.IsForbidden(err) && !r.grantReads(pod, secretCopyName(pod, name)):
-		return needsNoCopy, "" // the agent checks that the Pod owns it
+		return needsNoCopy // the agent checks that the Pod owns it
 	case err != nil:
 		log.FromContext(ctx).Error(err, "failed to read a Secret")
 		if previous.direct {
-			return secretUse{direct: true}, ""
+			return secretUse{direct: true}
 		}
-		return secretUse{problem: "cannot read the Secret " + name + ": see the controller's log"}, ""
+		return secretUse{problem: "cannot read the Secret " + name + ": see the controller's log"}
 	case isOwnedBy(original, pod):
-		return needsNoCopy, ""
+		return needsNoCopy
 	}
 	problem := whyNotMountable(pod.Namespace, name, original)
 	if problem != "" && previous.direct { // a mount may outlive the Pod's own Secret, and the agent reports if it does not
-		return needsNoCopy, ""
+		return needsNoCopy
 	}
 	duplicate := secretCopyName(pod, name)
 	r.written.set(client.ObjectKeyFromObject(pod), duplicate, credential{exists: true})
@@ -250,17 +261,17 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, name s
 			log.FromContext(ctx).Error(err, "failed to delete the copy of a Secret")
 		}
 		// The entry names the absent copy, so that the agent refuses it and the Pod stops waiting.
-		return secretUse{synced: true, revoked: err != nil, problem: problem}, ""
+		return secretUse{synced: true, revoked: err != nil, problem: problem}
 	}
 	if err := r.writeCopy(ctx, pod, duplicate, original.Data); err != nil {
 		log.FromContext(ctx).Error(err, "failed to copy a Secret")
 		if apierrors.IsInvalid(err) {
 			remedy := "delete the Secret " + duplicate + " if it is immutable or not of type Opaque, or else see the controller's log"
-			return secretUse{revoked: true, problem: "cannot copy the Secret " + name + ": " + remedy}, ""
+			return secretUse{revoked: true, problem: "cannot copy the Secret " + name + ": " + remedy}
 		}
-		return secretUse{problem: "cannot copy the Secret " + name + ": see the controller's log"}, ""
+		return secretUse{problem: "cannot copy the Secret " + name + ": see the controller's log"}
 	}
-	return secretUse{synced: true}, original.ResourceVersion
+	return secretUse{synced: true, version: original.ResourceVersion}
 }
 
 func isOwnedBy(s *corev1.Secret, pod *corev1.Pod) bool {

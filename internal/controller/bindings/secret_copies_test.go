@@ -102,6 +102,34 @@ func TestASecretIsGrantedOnlyAfterItsCopyExistsAndIsNotPolled(t *testing.T) {
 	}
 }
 
+func TestTheGrantAnnouncesEachVersionOfACopyAndKeepsItsHash(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	original := f.createMountable("keys", "one")
+	f.createObject("o", byName(pod), secretMount("keys", "keys"))
+	f.expectCopy(pod, "keys", "one")
+	f.expectGrant(pod, "keys")
+	hash := f.grantOf(pod).Hash
+	expectVersion := func(want string) {
+		t.Helper()
+		f.expectGrant(pod, "keys")
+		if set := f.grantOf(pod); set.Mounts[0].SecretVersion != want || set.Hash != hash {
+			t.Errorf("the grant is %+v, want the version %q and the hash %s", set, want, hash)
+		}
+	}
+
+	original.Data["key"] = []byte("two")
+	f.must(f.api.Update(f.Context(), original))
+	f.must(f.watched.Update(&metav1.PartialObjectMetadata{ObjectMeta: original.ObjectMeta}))
+	f.expectCopy(pod, "keys", "two")
+	expectVersion(original.ResourceVersion)
+	f.restart(interceptor.Funcs{})
+	expectVersion(original.ResourceVersion)
+	f.deleteMountable(original)
+	f.expectCopy(pod, "keys", "")
+	expectVersion("")
+}
+
 func TestACopyIsPolledUntilTheWatchReportsItsOriginal(t *testing.T) {
 	f := newFixture(t)
 	pod := f.createPod("pod")

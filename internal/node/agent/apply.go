@@ -28,6 +28,7 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	r.desired = plan.Build(set, r.cfg.Policy.ForPod(r.pod))
 	r.problems = problems{}
 	r.recordRequests(set)
+	r.recordSecretVersions(set)
 	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
 	r.observeHolderProblems()
@@ -104,6 +105,7 @@ func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err er
 			return err
 		}
 	}
+	r.updateSecrets(ctx)
 	return r.verify(ctx)
 }
 

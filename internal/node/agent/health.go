@@ -69,9 +69,12 @@ func setHealth(m *mountState, err error) {
 // the user that something is wrong, and an empty directory would not. The probes run in parallel, so
 // they take one timeout, or two if many wait for the budget of a shared storage. A mount that could
 // not be probed keeps its phase.
-func (r *reconciler) probeAll(ctx context.Context) {
+func (r *reconciler) probeAll(ctx context.Context) { r.probeMounts(ctx, r.state.mounts.attached()) }
+
+// probeMounts is probeAll for some of the attached mounts.
+func (r *reconciler) probeMounts(ctx context.Context, mounts []*mountState) {
 	var probes sync.WaitGroup
-	for _, m := range r.state.mounts.attached() {
+	for _, m := range mounts {
 		probes.Go(func() { // each goroutine modifies only its own m
 			err := panics.CatchAndLog(r.log, func() error { return r.probe(ctx, m.entry) }, "target", m.target)
 			canceled := err != nil && ctx.Err() != nil

@@ -61,10 +61,15 @@ func (p *secretPod) put(pairs ...string) {
 	p.secrets.Put(p.Pod, "keys", data)
 }
 
-// hasAfterResync checks the files that an unprivileged user reads, as pairs of names and contents.
 func (p *secretPod) hasAfterResync(want ...string) {
 	p.t.Helper()
 	must(p.t, p.N.Agent.Resync(p.t.Context()))
+	p.has(want...)
+}
+
+// has checks the files that an unprivileged user reads, as pairs of names and contents.
+func (p *secretPod) has(want ...string) {
+	p.t.Helper()
 	user := p.Ctr.AsUser(4321, 4321)
 	names, err := user.ReadDir(in + "k")
 	must(p.t, err)
@@ -100,6 +105,25 @@ func TestASecretIsMountedReadOnlyInMemoryAndUpdatedInPlace(t *testing.T) {
 	p.Annotate(nil)
 	p.Reconcile()
 	clean(t, p.N, p.Pod)
+}
+
+func TestAnotherVersionInTheGrantUpdatesASecretWithoutAResyncOrARemount(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	before := seenBy(t, p.Ctr)["k"][0]
+	m := keysMount("k")
+	m.SecretVersion = "2"
+	p.put("a", "2")
+	p.Grant(m)
+	p.MustReport(grant.StateReady, []string{"k"}, nil)
+	p.has("a", "2")
+	if after := seenBy(t, p.Ctr)["k"][0]; after != before {
+		t.Errorf("the mount was %+v and is %+v", before, after)
+	}
+
+	p.put("a", "3")
+	p.Reconcile()
+	p.has("a", "2") // other reconciles cost the API server nothing
 }
 
 func TestAMountedSecretIsNotSwappedAndHiddenFromTheNodesUsers(t *testing.T) {

@@ -31,8 +31,7 @@ const (
 
 // Memory is the mounter for Secrets. Each gets its own read-only tmpfs with one file per key.
 //
-// Probe keeps the files up to date, so a change arrives with the agent's next resync, and a new agent
-// has nothing to adopt.
+// Probe keeps the files up to date, so a new agent has nothing to adopt.
 type Memory struct {
 	Defaults
 	Table   mnt.Table
