@@ -48,7 +48,7 @@ func newRoot(version string, o *options) *cobra.Command {
 Its exit status is 1 if a mount has failed, 2 for a usage error and 4 after a timeout.
 The error is also the container's termination message, which kubectl describe pod shows.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cmdline.FlagError(cmd, fmt.Errorf("a command is required: wait, exec or link"))
+			return cmdline.FlagError(cmd, fmt.Errorf("a command is required: wait, exec, link or runtime"))
 		},
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.HasParent() || cmd.Name() == "help" {
@@ -60,7 +60,7 @@ The error is also the container's termination message, which kubectl describe po
 	f := root.PersistentFlags()
 	f.StringVar(&o.volume, "volume", grant.DefaultMountPath, "the container's mountPath of the gateway volume")
 	f.StringVar(&o.terminationLog, "termination-log", "/dev/termination-log", "the container's terminationMessagePath")
-	root.AddCommand(newWait(o), newExec(o), newLink(o))
+	root.AddCommand(newWait(o), newExec(o), newLink(o), newRuntime(o))
 	return root
 }
 

@@ -43,7 +43,7 @@ workingDir to /, because a runtime cannot start in a directory that is not mount
 					return fmt.Errorf("--env-from %s: %w", target, err)
 				}
 			}
-			if chdir == "" && w.waitsFor(os.Getenv("HOME")) {
+			if chdir == "" && isInTargets(os.Getenv("HOME"), w.volume, w.targets) {
 				chdir = os.Getenv("HOME")
 			}
 			return execIn(chdir, args[dash:])
@@ -56,10 +56,10 @@ workingDir to /, because a runtime cannot start in a directory that is not mount
 	return cmd
 }
 
-// waitsFor reports whether dir is in one of the targets.
-func (w waiter) waitsFor(dir string) bool {
-	return slices.ContainsFunc(w.targets, func(target string) bool {
-		return strings.HasPrefix(dir+"/", filepath.Join(w.volume, target)+"/")
+// isInTargets reports whether dir is in one of the targets of a volume.
+func isInTargets(dir, volume string, targets []string) bool {
+	return slices.ContainsFunc(targets, func(target string) bool {
+		return strings.HasPrefix(dir+"/", filepath.Join(volume, target)+"/")
 	})
 }
 
@@ -73,12 +73,11 @@ func loadEnv(dir string) error {
 		if strings.Contains(value, "\x00") {
 			return cmdline.WithHint(fmt.Errorf("the value of %s is binary", key), "put keys that are meant as files into another Secret")
 		}
-		if err := os.Setenv(key, value); err != nil {
-			return fmt.Errorf("set the variable %s: %w", key, err)
-		}
 	}
-	return nil
+	return setEnv(keys)
 }
+
+var errNoSecret = errors.New("no Secret is mounted there")
 
 // readSecret reads one version of a mounted Secret. The agent updates it by pointing the symlink ..data
 // to a new directory, and then deletes the old one.
@@ -87,7 +86,7 @@ func readSecret(dir string) (map[string]string, error) {
 	for {
 		version, err := os.Readlink(link)
 		if err != nil {
-			return nil, cmdline.WithHint(errors.New("no Secret is mounted there"), "grant the target with the kind secret")
+			return nil, cmdline.WithHint(errNoSecret, "grant the target with the kind secret")
 		}
 		keys, err := readFiles(filepath.Join(dir, version))
 		if current, _ := os.Readlink(link); current == version {

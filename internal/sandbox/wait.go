@@ -26,6 +26,8 @@ const (
 	waitInterval = 50 * time.Millisecond
 	// coveredTimeout is how long after statusfile.CoveredName the tree may take to appear.
 	coveredTimeout = 2 * time.Second
+	// defaultTimeout is how long an init container waits.
+	defaultTimeout = 2 * time.Minute
 )
 
 func newWait(o *options) *cobra.Command {
@@ -57,26 +59,30 @@ so the Pod's restartPolicy must not be Never.`,
 			return waiter{volume: o.volume, targets: targets, timeout: timeout, log: cmd.ErrOrStderr()}.wait(cmd.Context())
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "fail after this long; 0 waits forever")
+	cmd.Flags().DurationVar(&timeout, "timeout", defaultTimeout, "fail after this long; 0 waits forever")
 	cmd.Flags().StringVar(&copyTo, "copy-to", "", "first copy this binary into a directory, for exec or link in another container")
 	return cmd
 }
 
-// copySelf copies the running binary into dir. It replaces the file by a rename, because an init
-// container may run again while the previous copy is being executed.
+// copySelf copies the running binary into dir.
 func copySelf(dir string) error {
 	binary, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
 		return err
 	}
-	temp := filepath.Join(dir, "."+binaryName)
-	if err := os.WriteFile(temp, binary, 0o755); err != nil {
+	return replaceFile(dir, binaryName, binary, 0o755)
+}
+
+// replaceFile writes a file by a rename, because an init container may run again while the previous one is in use.
+func replaceFile(dir, name string, content []byte, mode fs.FileMode) error {
+	temp := filepath.Join(dir, "."+name)
+	if err := os.WriteFile(temp, content, mode); err != nil {
 		return err
 	}
-	if err := os.Chmod(temp, 0o755); err != nil { // regardless of the umask
+	if err := os.Chmod(temp, mode); err != nil { // regardless of the umask
 		return err
 	}
-	return os.Rename(temp, filepath.Join(dir, binaryName))
+	return os.Rename(temp, filepath.Join(dir, name))
 }
 
 // waiter waits for the tree and for targets in it.

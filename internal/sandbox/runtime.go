@@ -1,0 +1,165 @@
+package sandbox
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+// The commands beneath `runtime` serve sandboxd, the runtime of agent-sandbox's SDK. ADR 70 has the design, and
+// node_mounts/sandboxes/_runtime.py is their client.
+
+const (
+	defaultRuntimeDir = "/opt/node-mounts"
+	// tokenDigestName is the file in that directory with the SHA-256 of the Pod's token.
+	tokenDigestName = "token.sha256"
+	// minKeyLength rules out passwords. A sandbox can learn its token, and so test guesses of the key at leisure.
+	minKeyLength = 32
+
+	// rootLinkName is sandboxd's --root-dir in the state directory: a symlink, which it resolves for each request.
+	rootLinkName = "workdir"
+)
+
+// The environment variables that `runtime start` passes through sandboxd to each command.
+const (
+	programVariable  = "NODE_MOUNTS_SANDBOX"
+	volumeVariable   = "NODE_MOUNTS_VOLUME"
+	stateDirVariable = "NODE_MOUNTS_STATE_DIR"
+)
+
+func newRuntime(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "runtime",
+		Short: "Run sandboxd, the runtime of agent-sandbox's SDK, in a warm Pod",
+		Long: `sandboxd runs before the Pod is claimed, and each of its commands gets the mounts and
+the keys of that moment. examples/coding-agent/pool.yaml uses these commands.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return cmdline.FlagError(cmd, errors.New("a command is required: init, start or run"))
+		},
+	}
+	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o))
+	return cmd
+}
+
+func newRuntimeInit(o *options) *cobra.Command {
+	var dir, keyFile, podUID string
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "Prepare the Pod, as an init container",
+		Long: `Copy this binary and the digest of the Pod's token into a directory, and wait like wait.
+
+The token is the HMAC-SHA256 of "sandboxd POD_UID" in hexadecimal, so it opens no other
+Pod. Mount the key into no other container, and the directory only read-only.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			digest, err := tokenDigest(keyFile, podUID)
+			if err != nil {
+				return err
+			}
+			if err := copySelf(dir); err != nil {
+				return cmdline.WithHint(fmt.Errorf("copy this binary: %w", err), "set --dir to the mountPath of a writable emptyDir")
+			}
+			if err := replaceFile(dir, tokenDigestName, []byte(digest), 0o644); err != nil {
+				return fmt.Errorf("write the token's digest: %w", err)
+			}
+			return waiter{volume: o.volume, timeout: defaultTimeout, log: cmd.ErrOrStderr()}.wait(cmd.Context())
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that the Pod's containers share")
+	f.StringVar(&keyFile, "token-key-file", "", "the `file` with the key, of at least 32 characters, that the pool shares with its clients")
+	f.StringVar(&podUID, "pod-uid", "", "the Pod's metadata.uid")
+	return cmd
+}
+
+// tokenDigest returns the value of sandboxd's --auth-token-sha256 for a Pod.
+func tokenDigest(keyFile, podUID string) (string, error) {
+	// kubelet passes $(POD_UID) as it is if that is not defined, which would give all Pods the same token.
+	isUID := len(podUID) == 36 && strings.Trim(podUID, "0123456789abcdef-") == ""
+	if !isUID {
+		return "", cmdline.Usage(fmt.Errorf("--pod-uid %q is not a UID", podUID), "pass a variable whose fieldRef is metadata.uid")
+	}
+	key, err := os.ReadFile(keyFile)
+	if err != nil {
+		return "", cmdline.Usage(fmt.Errorf("read the token key: %w", err), "set --token-key-file to a file of a secret volume")
+	}
+	key = bytes.TrimSpace(key)
+	if len(key) < minKeyLength {
+		return "", cmdline.Usage(fmt.Errorf("the token key has fewer than %d characters", minKeyLength), "create one with `head -c 32 /dev/urandom | base64`")
+	}
+	mac := hmac.New(sha256.New, key)
+	mac.Write([]byte("sandboxd " + podUID))
+	token := hex.EncodeToString(mac.Sum(nil))
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(token))), nil
+}
+
+func newRuntimeStart(o *options) *cobra.Command {
+	var dir, stateDir string
+	cmd := &cobra.Command{
+		Use:   "start [flags] -- SANDBOXD [ARG...]",
+		Short: "Replace this process with sandboxd",
+		Long:  `Replace this process with sandboxd at once, and give it --root-dir and --auth-token-sha256.`,
+		Args:  cobra.MinimumNArgs(1),
+		RunE: func(_ *cobra.Command, argv []string) error {
+			digest, err := os.ReadFile(filepath.Join(dir, tokenDigestName))
+			if err == nil && len(digest) == 0 { // sandboxd would then serve everyone
+				err = errors.New("the file is empty")
+			}
+			if err != nil {
+				return cmdline.Usage(fmt.Errorf("read the token's digest: %w", err), "run `runtime init` in an init container, with the same --dir")
+			}
+			// sandboxd copies and moves files only beneath what its root is at its start, and any directory may follow.
+			if err := pointRoot(stateDir, "/"); err != nil {
+				return cmdline.WithHint(err, "set --state-dir to the mountPath of a writable emptyDir")
+			}
+			err = setEnv(map[string]string{programVariable: filepath.Join(dir, binaryName), volumeVariable: o.volume, stateDirVariable: stateDir})
+			if err != nil {
+				return err
+			}
+			flags := []string{"--root-dir=" + filepath.Join(stateDir, rootLinkName), "--auth-token-sha256=" + string(digest)}
+			// Go's flag package ignores the flags after an argument, so ours come first.
+			return execIn("/", slices.Concat(argv[:1], flags, argv[1:]))
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that init has filled")
+	cmd.Flags().StringVar(&stateDir, "state-dir", "/run/node-mounts", "a writable `directory`")
+	return cmd
+}
+
+// pointRoot makes dir the root of sandboxd's files. Several processes may call it at once.
+func pointRoot(stateDir, dir string) error {
+	link := filepath.Join(stateDir, rootLinkName)
+	if current, _ := os.Readlink(link); current == dir {
+		return nil
+	}
+	temp := link + "." + rand.Text()
+	if err := os.Symlink(dir, temp); err != nil {
+		return fmt.Errorf("set the root of sandboxd: %w", err)
+	}
+	if err := os.Rename(temp, link); err != nil {
+		return fmt.Errorf("set the root of sandboxd: %w", err)
+	}
+	return nil
+}
+
+func setEnv(variables map[string]string) error {
+	for name, value := range variables {
+		if err := os.Setenv(name, value); err != nil {
+			return fmt.Errorf("set the variable %s: %w", name, err)
+		}
+	}
+	return nil
+}

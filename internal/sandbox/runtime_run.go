@@ -1,0 +1,150 @@
+package sandbox
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
+)
+
+const (
+	commandVariable = "NODE_MOUNTS_COMMAND"
+	// maxVariable is MAX_ARG_STRLEN of execve(2), which limits NAME=VALUE with its final NUL.
+	maxVariable = 128 << 10
+)
+
+// errNotMounted starts the output if the command has not run, and may be sent again. The client matches its text.
+var errNotMounted = errors.New("the sandbox lacks its mounts")
+
+// runtimeCommand is one command of sandboxd.
+type runtimeCommand struct {
+	volume, stateDir string
+	targets          []string // that must be mounted
+	workdir          string   // a target, or "" for a scratch directory
+	chdir            string
+	keep             []string
+}
+
+func newRuntimeRun(o *options) *cobra.Command {
+	var c runtimeCommand
+	cmd := &cobra.Command{
+		Use:   "run [flags] [TARGET...]",
+		Short: "Run one of sandboxd's commands with the current mounts and keys",
+		Long: `Run the shell command in $NODE_MOUNTS_COMMAND, or fail at once unless the targets are
+mounted. The Python client prefixes each command with this.
+
+The keys of all mounted Secrets become environment variables, except for those that
+cannot be one. The working directory becomes the root of sandboxd's files. If $HOME is
+in the volume but not mounted, a scratch directory replaces it.`,
+		// This replaces the check of --volume, which `runtime start` has made.
+		PersistentPreRunE: func(*cobra.Command, []string) error {
+			o.terminationLog = os.DevNull // the container continues
+			c.volume, c.stateDir = os.Getenv(volumeVariable), os.Getenv(stateDirVariable)
+			if c.volume == "" || c.stateDir == "" {
+				return cmdline.Usage(errors.New("this is not a command of a sandboxd that `runtime start` has started"), "use exec")
+			}
+			return nil
+		},
+		RunE: func(_ *cobra.Command, targets []string) error {
+			c.targets = targets
+			return c.run(os.Getenv(commandVariable))
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&c.workdir, "workdir", "", "the `target` that is the working directory; by default a scratch directory")
+	f.StringVar(&c.chdir, "chdir", "", "start in this `directory`, which may be relative to --workdir")
+	f.StringArrayVar(&c.keep, "keep", nil, "a `variable` that no key replaces; repeatable")
+	return cmd
+}
+
+// run replaces this process with a shell. An empty script only sets the root of sandboxd.
+func (c runtimeCommand) run(script string) error {
+	status, err := c.checkMounts()
+	if err != nil {
+		return err
+	}
+	dir := filepath.Join(c.volume, c.workdir)
+	if c.workdir == "" {
+		if dir, err = c.scratchDir("work"); err != nil {
+			return err
+		}
+	}
+	if err := pointRoot(c.stateDir, dir); err != nil || script == "" {
+		return err
+	}
+	variables, err := c.variables(status)
+	if err != nil {
+		return err
+	}
+	if err := setEnv(variables); err != nil {
+		return err
+	}
+	_ = os.Unsetenv(commandVariable) // never fails on Linux
+	if filepath.IsAbs(c.chdir) {
+		dir = "/"
+	}
+	return execIn(filepath.Join(dir, c.chdir), []string{"/bin/sh", "-c", script})
+}
+
+// checkMounts accepts a mount whose storage has failed: that concerns only the commands that use it.
+func (c runtimeCommand) checkMounts() (statusfile.Status, error) {
+	status, err := statusfile.Read(c.volume)
+	if err != nil {
+		return status, fmt.Errorf("%w: %w", errNotMounted, err)
+	}
+	for _, target := range slices.Concat(c.targets, []string{c.workdir}) {
+		if target != "" && !slices.Contains(status.Mounted, target) {
+			return status, fmt.Errorf("%w: %s is not mounted", errNotMounted, target)
+		}
+	}
+	return status, nil
+}
+
+func (c runtimeCommand) scratchDir(name string) (string, error) {
+	dir := filepath.Join(c.stateDir, name)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return "", fmt.Errorf("create a scratch directory: %w", err)
+	}
+	return dir, nil
+}
+
+// variables returns what the command gets besides sandboxd's environment. Of equal keys, that of the last target wins.
+func (c runtimeCommand) variables(status statusfile.Status) (map[string]string, error) {
+	variables := map[string]string{}
+	home := os.Getenv("HOME")
+	isInVolume := strings.HasPrefix(home, c.volume+"/")
+	if isInVolume && !isInTargets(home, c.volume, status.Mounted) {
+		dir, err := c.scratchDir("home")
+		if err != nil {
+			return nil, err
+		}
+		variables["HOME"] = dir
+	}
+	for _, target := range status.Secrets {
+		keys, err := readSecret(filepath.Join(c.volume, target))
+		isWithdrawn := errors.Is(err, errNoSecret)
+		isForAnotherUser := errors.Is(err, fs.ErrPermission)
+		if err != nil && !isWithdrawn && !isForAnotherUser {
+			return nil, fmt.Errorf("read the keys at %s: %w", target, err)
+		}
+		maps.Copy(variables, keys)
+	}
+	maps.DeleteFunc(variables, func(name, value string) bool { return slices.Contains(c.keep, name) || !canBeVariable(name, value) })
+	return variables, nil
+}
+
+// canBeVariable is false for a key that is meant as a file, such as tls.crt or a binary one. Apart from '.' and '-', the
+// key of a Secret has only the characters of a variable's name.
+func canBeVariable(name, value string) bool {
+	fits := len(name)+len("=")+len(value) < maxVariable
+	return fits && !strings.ContainsAny(name, ".-") && !strings.Contains(value, "\x00")
+}
