@@ -44,7 +44,7 @@ from node_mounts import (
 from node_mounts._api import owner_reference
 from node_mounts._bindings import Binding
 from node_mounts._operations import Operations
-from node_mounts._sync import _run, _Transport
+from node_mounts._sync import _Transport, run_blocking
 from node_mounts.aio import AsyncClient
 
 HOME = Home("agent", "home/users/$(user)")
@@ -249,15 +249,15 @@ def test_every_call_survives_lost_responses(served: Cluster, pod: str) -> None:
     def call() -> Operations:
         return Operations(LosesResponse(served, "all"), "assistants", NAMESPACE, print, 60)
 
-    _run(call().mount(pod, [WORK], None))
-    _run(call().mount(pod, [WORK, APP], None))
+    run_blocking(call().mount(pod, [WORK], None))
+    run_blocking(call().mount(pod, [WORK, APP], None))
     assert served.requests() == [["work", "app"]]
-    snapshot = _run(call().snapshots.of_copy(pod, "work", None, None, None))
+    snapshot = run_blocking(call().snapshots.of_copy(pod, "work", None, None, None))
     assert len(served.objects("mountsnapshots")) == 1
-    _run(call().snapshots.delete(snapshot, retain=False))
-    _run(call().reset(pod, "work", None))
-    assert _run(call().unmount(pod, ["app"], None)) == ["app"]
-    assert len(_run(call().discard(pod, ["work", "app"], None))) == 2
+    run_blocking(call().snapshots.delete(snapshot, retain=False))
+    run_blocking(call().reset(pod, "work", None))
+    assert run_blocking(call().unmount(pod, ["app"], None)) == ["app"]
+    assert len(run_blocking(call().discard(pod, ["work", "app"], None))) == 2
     assert served.objects() == []
 
 
@@ -276,9 +276,9 @@ def test_an_unmount_that_the_controller_overtakes_leaves_nothing(served: Cluster
         async def sleep(self, seconds: float) -> None:
             until(lambda: not any(b.statuses for b in map(Binding, served.objects())))
 
-    _run(Operations(LosesResponse(served, "none"), "assistants", NAMESPACE, print, 60).mount(pod, [WORK], None))
+    run_blocking(Operations(LosesResponse(served, "none"), "assistants", NAMESPACE, print, 60).mount(pod, [WORK], None))
     call = Operations(Overtaken(served, verb), "assistants", NAMESPACE, print, 60)
-    assert _run(call.unmount(pod, ["work"], None)) == ["work"]
+    assert run_blocking(call.unmount(pod, ["work"], None)) == ["work"]
     assert served.objects() == []
 
 
@@ -312,8 +312,8 @@ def test_listing_copies_writes_nothing(served: Cluster, mounts: Client, pod: str
     with mounts.mount(pod, WORK, user="ada"):
         pass
     call = Operations(ReadOnly(served, "none"), "assistants", NAMESPACE, print, 60)
-    assert [(copy.target, copy.mounted) for copy in _run(call.copies(pod, "ada"))] == [("work", False)]
-    assert _run(call.copies(pod, "bob")) == []
+    assert [(copy.target, copy.mounted) for copy in run_blocking(call.copies(pod, "ada"))] == [("work", False)]
+    assert run_blocking(call.copies(pod, "bob")) == []
 
 
 def test_a_held_mount_hides_no_error_of_the_block_and_its_unmount_can_be_repeated(mounts: Client, agent: Agent) -> None:

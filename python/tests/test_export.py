@@ -27,7 +27,7 @@ from node_mounts import (
 )
 from node_mounts._errors import api_error
 from node_mounts._operations import Operations
-from node_mounts._sync import _run, _Transport
+from node_mounts._sync import _Transport, run_blocking
 from node_mounts.aio import AsyncClient
 
 LARGE = bytes(range(256)) * 4096  # several frames
@@ -121,5 +121,5 @@ def test_a_refused_request_is_repeated_and_a_truncated_response_leaves_no_file(
         transport.end = end
         export = Operations(transport, "assistants", NAMESPACE, print, 60).export(snapshot, None, "ada")
         with pytest.raises(ApiError, match="incomplete"):
-            _run(export.write(tmp_path / "out", "a b&c", False))
+            run_blocking(export.write(tmp_path / "out", "a b&c", False))
         assert list(tmp_path.iterdir()) == []

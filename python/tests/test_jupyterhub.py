@@ -12,7 +12,7 @@ from transports import LosesResponse
 from node_mounts import ApiError, Bucket, Client, Git, Home, PolicyDeniedError, Workspace
 from node_mounts._api import Api
 from node_mounts._servers import Server, ServerMounts
-from node_mounts._sync import _run
+from node_mounts._sync import run_blocking
 from node_mounts.jupyterhub import GroupFolders, _pod_uid, folder_name, server_pod
 
 FOLDERS = GroupFolders(policy="hub")
@@ -36,7 +36,7 @@ def targets(cluster: Cluster) -> list[str]:
 
 
 def test_every_group_gets_a_valid_folder_of_its_own(cluster: Cluster) -> None:
-    _run(start_hub(cluster).reconcile([server(cluster, *NAMES)]))
+    run_blocking(start_hub(cluster).reconcile([server(cluster, *NAMES)]))
     assert len(set(targets(cluster))) == len(NAMES)
     assert all(re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,126}", target) for target in targets(cluster))
 
@@ -73,23 +73,23 @@ def test_start_does_nothing_outside_a_running_hub() -> None:
 
 
 def test_a_restarted_hub_revokes_but_does_not_remount_before_it_knows_the_pod(cluster: Cluster) -> None:
-    _run(start_hub(cluster).reconcile([server(cluster, "a", "b")]))
+    run_blocking(start_hub(cluster).reconcile([server(cluster, "a", "b")]))
     before = cluster.objects()
     hub = start_hub(cluster)
-    _run(hub.reconcile([replace(server(cluster, "a", "c"), uid=None)]))
-    _run(hub.reconcile([replace(server(cluster, "a", "c"), uid=None)]))
+    run_blocking(hub.reconcile([replace(server(cluster, "a", "c"), uid=None)]))
+    run_blocking(hub.reconcile([replace(server(cluster, "a", "c"), uid=None)]))
     assert targets(cluster) == ["a"]
-    _run(hub.reconcile([server(cluster, "a", "c")]))
+    run_blocking(hub.reconcile([server(cluster, "a", "c")]))
     assert targets(cluster) == ["a", "c"]
     assert sum(o in before for o in cluster.objects()) == 1
-    _run(hub.reconcile([]))
+    run_blocking(hub.reconcile([]))
     assert targets(cluster) == []
 
 
 def test_a_later_pod_of_the_same_name_inherits_nothing(cluster: Cluster) -> None:
     hub = start_hub(cluster)
-    _run(hub.reconcile([server(cluster, "a")]))
-    _run(hub.reconcile([replace(server(cluster, "b"), uid="uid-2", user="bob")]))
+    run_blocking(hub.reconcile([server(cluster, "a")]))
+    run_blocking(hub.reconcile([replace(server(cluster, "b"), uid="uid-2", user="bob")]))
     assert [(o["spec"]["user"], o["spec"]["pods"]["uid"]) for o in cluster.objects()] == [("bob", "uid-2")]
 
 
@@ -128,15 +128,17 @@ def test_users_with_one_pod_name_share_no_workspace(served: Cluster, mounts: Cli
 
 def test_at_the_limit_a_new_group_displaces_no_folder(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     hub = start_hub(cluster, max_mounts=2)
-    _run(hub.reconcile([server(cluster, "b", "c")]))
-    _run(hub.reconcile([server(cluster, "a", "b", "c")]))
+    run_blocking(hub.reconcile([server(cluster, "b", "c")]))
+    run_blocking(hub.reconcile([server(cluster, "a", "b", "c")]))
     assert targets(cluster) == ["b", "c"]
     assert "max_mounts" in caplog.text
 
 
 def test_a_refused_mount_does_not_block_the_others(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     ada = server(cluster, "a")
-    _run(start_hub(cluster).reconcile([replace(ada, mounts=[Home("escapes", "../etc").to_dict(), *ada.mounts])]))
+    run_blocking(
+        start_hub(cluster).reconcile([replace(ada, mounts=[Home("escapes", "../etc").to_dict(), *ada.mounts])])
+    )
     assert targets(cluster) == ["a"]
     assert "must not have a . or .. segment" in caplog.text
 
@@ -144,26 +146,26 @@ def test_a_refused_mount_does_not_block_the_others(cluster: Cluster, caplog: pyt
 def test_a_mount_whose_response_was_lost_is_still_revoked(cluster: Cluster) -> None:
     hub = start_hub(cluster, loses="create")
     with pytest.raises(ApiError):
-        _run(hub.reconcile([server(cluster, "a")]))
+        run_blocking(hub.reconcile([server(cluster, "a")]))
     hub.resync()
-    _run(hub.reconcile([server(cluster)]))
+    run_blocking(hub.reconcile([server(cluster)]))
     assert targets(cluster) == []
 
 
 def test_a_resync_restores_a_deleted_object(cluster: Cluster) -> None:
     hub = start_hub(cluster)
-    _run(hub.reconcile([server(cluster, "a")]))
+    run_blocking(hub.reconcile([server(cluster, "a")]))
     cluster.call("DELETE", cluster.path("mountbindings"))
     hub.resync()
-    _run(hub.reconcile([server(cluster, "a")]))
+    run_blocking(hub.reconcile([server(cluster, "a")]))
     assert targets(cluster) == ["a"]
 
 
 def test_a_failed_mount_is_logged(served: Cluster, agent: Agent, caplog: pytest.LogCaptureFixture) -> None:
     hub = start_hub(served)  # its policy does not exist
     ada = replace(server(served, "a"), pod=agent.pod, uid=agent.uid)
-    _run(hub.reconcile([ada]))
+    run_blocking(hub.reconcile([ada]))
     until(lambda: served.objects()[0]["status"].get("mounts"))
     hub.resync()
-    _run(hub.reconcile([ada]))
+    run_blocking(hub.reconcile([ada]))
     assert f"groups/a in {agent.pod}: PolicyDenied: " in caplog.text

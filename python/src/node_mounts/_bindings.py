@@ -45,7 +45,7 @@ def intent_of(entry: Json) -> Json:
     return entry
 
 
-def _without_template(entry: Json) -> Json:
+def without_template(entry: Json) -> Json:
     """Returns the part of an entry whose change causes a remount."""
     if "workspace" not in entry:
         return entry
@@ -86,7 +86,7 @@ class Binding:
     def same_workspaces(self, call: Entries) -> dict[str, Json]:
         """Returns the workspaces of a call that this request has too, apart from their templates."""
         shared = self.workspaces(call)
-        return {t: call[t] for t in shared if _without_template(call[t]) == _without_template(self.entries[t])}
+        return {t: call[t] for t in shared if without_template(call[t]) == without_template(self.entries[t])}
 
     def losses(self, targets: Collection[str]) -> dict[str, Loss]:
         """Returns what the workspaces at these targets have lost in their resume."""
@@ -106,13 +106,13 @@ class Binding:
         attempt: int = template_of(self.entries[target]).get("attempt", 0)
         return attempt + 1 if self.status(target)["state"] == "Failed" else attempt
 
-    def _is_in_place(self, target: str) -> bool:
+    def is_in_place(self, target: str) -> bool:
         status = self.statuses.get(target, {})  # even of an earlier spec: no call replaces such a mount
         is_mounted = status.get("state") == "Mounted" or "copyID" in status  # a copy that may not change has failed
         return is_mounted or status.get("reason") in FAILED_IN_PLACE
 
     def _has_failed(self, target: str) -> bool:
-        return self.status(target)["state"] == "Failed" and not self._is_in_place(target)
+        return self.status(target)["state"] == "Failed" and not self.is_in_place(target)
 
     def _is_moved(self, target: str, call: Entries) -> bool:
         """Reports whether the target was taken, and the call has the same mount at a new one."""
@@ -132,9 +132,9 @@ class Binding:
         """
         changes_policy = policy != self.object["spec"]["policy"] and not self.with_state("Failed")
         for target, entry in self.entries.items():
-            if target not in call or not self._is_in_place(target):
+            if target not in call or not self.is_in_place(target):
                 continue
-            if changes_policy or _without_template(call[target]) != _without_template(entry):
+            if changes_policy or without_template(call[target]) != without_template(entry):
                 message = "an earlier call has mounted this target with another source, other options or another policy"
                 raise mount_error("TargetTaken", message, target)
         rest = {target for target in self.entries if not self._has_failed(target)}

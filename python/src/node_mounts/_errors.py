@@ -128,8 +128,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "RetainedDataConflict": "To get the files back, pass the base that retained() shows, under their policy. Or pass"
     " another name, or call purge() first.",
     "WorkspaceNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
-    "WorkspaceInUse": "Unmount it from that Pod, or repeat the call to keep waiting. If the Pod's node is lost, pass"
-    " workspace().writer to take_over().",
+    "WorkspaceInUse": "Unmount it from that Pod, end that sandbox, or repeat the call to keep waiting. If the Pod's"
+    " node is lost, pass workspace().writer to take_over().",
     "StoreUnavailable": "Ask an administrator to check the store, and repeat the call.",
     "Terminating": "It is deleted once it is unmounted and saved. Call unmount(), or take_over() if its node is lost.",
     "SaveFailed": "Remove the cause, and call save_workspace(). The node keeps the changes, and retries.",
@@ -142,6 +142,11 @@ _REMEDIES = _reasons.REMEDIES | {
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
     " unmount(), and mount it again.",
+    "WorkdirNotMounted": "Mount it again with mount(), or call terminate() and create another sandbox.",
+    "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the key with which the pool's Pods have started.",
+    "RuntimeUnsupported": "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd.",
+    "RuntimeUnreachable": "Check that the Pod runs, and that a NetworkPolicy lets this client reach its ports 8080 and"
+    " 9090. kubectl port-forward, the default outside a cluster, cannot reach a gVisor Pod.",
     "ConcurrentChange": "Do not change one thing from two places at once. Repeat the call if you still need it.",
 }
 

@@ -62,27 +62,24 @@ class Operations:
     def __init__(
         self, transport: Transport, policy: str, namespace: str, progress: Callable[[Progress], object], timeout: float
     ) -> None:
-        self._api = Api(transport, time.monotonic() + timeout)
-        self.retained = Retained(self._api, namespace)
-        self.users = Users(self._api, namespace)
-        self.workspaces = Workspaces(self._api, namespace, progress)
-        self.snapshots = Snapshots(self._api, policy, namespace)
-        self.export = partial(Export, self._api, policy, namespace)
-        self._forks = Forks(self._api, policy, self.workspaces, self.snapshots)
-        self.history = History(self._api, self.workspaces, self._forks)
+        self.api = Api(transport, time.monotonic() + timeout)
+        self.retained = Retained(self.api, namespace)
+        self.users = Users(self.api, namespace)
+        self.workspaces = Workspaces(self.api, namespace, progress)
+        self.snapshots = Snapshots(self.api, policy, namespace)
+        self.export = partial(Export, self.api, policy, namespace)
+        self.forks = Forks(self.api, policy, self.workspaces, self.snapshots)
+        self.history = History(self.api, self.workspaces, self.forks)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target
-        self._policy = policy
-        self._namespace = namespace
+        self.policy = policy
+        self.namespace = namespace
         self._resolved: dict[str, Json] = {}  # by "URL REF", so that git runs once even if a write is retried
         self._races = Races()
         self._taken: set[str] = set()  # names of MountBindings
 
     async def mount(self, into: Destination, mounts: Sequence[Mount], user: str | None) -> Result:
-        _check_types("mounts", mounts, Mount, "Pass each as an argument of its own, such as Home(...) or *mounts.")
+        check_mounts(mounts)
         targets = tuple(mount.target for mount in mounts)
-        for target in targets:
-            if targets.count(target) > 1:
-                raise invalid_argument("target", "two mounts have this target", target)
         scope = await self._scope(into, user, "into")
         self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
         for mount in mounts:
@@ -121,15 +118,15 @@ class Operations:
         workspaces = {m.target: m.to_dict() for m in mounts if isinstance(m, Workspace) and m.target not in known}
         if not workspaces:
             return []
-        related = await list_related_bindings(self._api, scope)
+        related = await list_related_bindings(self.api, scope)
         users = [Binding(o) for o in related if is_same_user(o["spec"], scope.access)]
-        return [b for b in users if b.object["spec"]["policy"] == self._policy and b.same_workspaces(workspaces)]
+        return [b for b in users if b.object["spec"]["policy"] == self.policy and b.same_workspaces(workspaces)]
 
     async def _set_templates(self, binding: Binding, mounts: Sequence[Mount], call: Entries) -> Binding:
         """Gives a request the templates of a call, and leaves the rest of it as it is."""
         entries = binding.entries | binding.same_workspaces(call)
         with naming_arguments(mounts, list(entries)):
-            return Binding(await self._api.update(BINDINGS, binding.object, {}, {"mounts": list(entries.values())}))
+            return Binding(await self.api.update(BINDINGS, binding.object, {}, {"mounts": list(entries.values())}))
 
     def _report_creations(self, binding: Binding, before: Sequence[Binding]) -> None:
         applied_earlier = {status.get("appliedTemplate") for b in before for status in b.workspace_statuses}
@@ -191,7 +188,7 @@ class Operations:
     async def _resolve(self, mount: Git) -> Json:
         key = _ref_key(mount)
         if key not in self._resolved:
-            self._resolved[key] = await self._api.transport.blocking(partial(_git.resolve, mount, self._api.deadline))
+            self._resolved[key] = await self.api.transport.blocking(partial(_git.resolve, mount, self.api.deadline))
         return self._resolved[key]
 
     async def _write(
@@ -199,7 +196,7 @@ class Operations:
     ) -> list[Binding]:
         """Adds a call to the requests that it continues, or to a new one, and returns those."""
         written = []
-        for binding, entries in plan_writes(bindings, call, self._policy):
+        for binding, entries in plan_writes(bindings, call, self.policy):
             kept = binding.commits() if binding else {}
             kept |= {target: names for target, names in commits.items() if target in entries}
             metadata = {"annotations": {COMMITS_ANNOTATION: json.dumps(kept)}}
@@ -208,7 +205,7 @@ class Operations:
                 if binding is None:
                     o = await self._create(scope, metadata, spec)
                 elif (binding.object["spec"], binding.commits()) != (spec, kept):
-                    o = await self._api.update(BINDINGS, binding.object, metadata, spec)
+                    o = await self.api.update(BINDINGS, binding.object, metadata, spec)
                 else:
                     o = binding.object
             written.append(Binding(o))
@@ -225,7 +222,7 @@ class Operations:
                 break
         self._taken.add(name)  # if it exists and the call does not continue it, the next attempt takes another
         metadata = metadata | _metadata(scope, name) | {"labels": {OWNER_LABEL: scope.owner["uid"]}}
-        return await self._api.create(BINDINGS, metadata, spec)
+        return await self.api.create(BINDINGS, metadata, spec)
 
     async def _until_mounted(self, binding: Binding, call: Entries, stale: Collection[str] = ()) -> Binding:
         """Waits for a whole request, including the mounts of earlier calls."""
@@ -257,7 +254,7 @@ class Operations:
                 raise error
             if not (pending := binding.with_state("Pending")):
                 return binding
-            if time.monotonic() >= self._api.deadline:
+            if time.monotonic() >= self.api.deadline:
                 raise timeout_error(*_details(pending[0]))
 
     async def fork(
@@ -269,8 +266,8 @@ class Operations:
         secret_name: str | None,
         user: str | None,
     ) -> Result:
-        into = reference(into, self._namespace, "into")
-        name, target = await self._forks.find_source(snapshot, into.namespace, target, user)
+        into = reference(into, self.namespace, "into")
+        name, target = await self.forks.find_source(snapshot, into.namespace, target, user)
         return await self.mount(into, [Fork(target, name, size=size, secret_name=secret_name)], user)
 
     async def unmount(self, of: Destination, targets: Sequence[str], user: str | None) -> list[str]:
@@ -294,7 +291,7 @@ class Operations:
                         self._awaited[target] = name
                         statuses[target] = binding.workspace_status(target, name)
                     kept = {"mounts": [entry for target, entry in binding.entries.items() if target not in targets]}
-                    affected.append(Binding(await self._api.update(BINDINGS, binding.object, {}, kept)))
+                    affected.append(Binding(await self.api.update(BINDINGS, binding.object, {}, kept)))
                 break
         unconfirmed = set(self._awaited)
         for binding in affected:
@@ -312,7 +309,7 @@ class Operations:
         bindings = await self._bindings(scope, is_own)
         if set(targets) <= {target for binding in bindings for target in binding.targets()}:
             return bindings
-        related = await list_related_bindings(self._api, scope)
+        related = await list_related_bindings(self.api, scope)
         return bindings + [Binding(o) for o in related if is_own(o["spec"], scope.access)]
 
     async def _until_unmounted(self, binding: Binding, targets: Sequence[str]) -> None:
@@ -338,9 +335,9 @@ class Operations:
                 )
             raise timeout_error(reason, message, target)
         while not (binding.targets() or binding.commits()):
-            if await self._api.delete(BINDINGS, binding.object, same="resourceVersion"):
+            if await self.api.delete(BINDINGS, binding.object, same="resourceVersion"):
                 return
-            binding = Binding(await self._api.get(BINDINGS, binding.object["metadata"]["namespace"], binding.name))
+            binding = Binding(await self.api.get(BINDINGS, binding.object["metadata"]["namespace"], binding.name))
 
     async def copies(self, of: Destination, user: str | None) -> list[Copy]:
         return await self._copies(await self._scope(of, user, "of"))
@@ -352,7 +349,7 @@ class Operations:
             for target, status in binding.statuses.items()
             if "copyID" in status and not binding.workspaces([target])
         }
-        copies |= {copy.id: copy for copy in await unmounted_copies(self._api, scope)}
+        copies |= {copy.id: copy for copy in await unmounted_copies(self.api, scope)}
         return sorted(copies.values(), key=lambda copy: (copy.target, copy.id))
 
     async def discard(self, of: Destination, which: Sequence[Copy | str], user: str | None) -> list[Copy]:
@@ -396,23 +393,23 @@ class Operations:
         spec = scope.access | {"pods": scope.pods, "discard": list(ids)}
         try:
             with naming_arguments():
-                o = await self._api.create(BINDINGS, _metadata(scope, name), spec)
+                o = await self.api.create(BINDINGS, _metadata(scope, name), spec)
         except ApiError as error:
             if error.reason != "AlreadyExists":  # after a lost response
                 raise
-            o = await self._api.get(BINDINGS, scope.namespace, name)
+            o = await self.api.get(BINDINGS, scope.namespace, name)
         try:
             binding = await self._watch(Binding(o), lambda b: not is_pending(b.condition))
         finally:
             with suppress(ApiError):  # it mounts nothing, and is deleted with its Pod
-                await Api(self._api.transport).delete(BINDINGS, o)
+                await Api(self.api.transport).delete(BINDINGS, o)
         raise_unless_ready(binding.condition)
 
     async def _scope(self, of: Destination, user: str | None, argument: str) -> Scope:
-        return await find_scope(self._api, reference(of, self._namespace, argument), self._policy, user)
+        return await find_scope(self.api, reference(of, self.namespace, argument), self.policy, user)
 
     async def _bindings(self, scope: Scope, is_own: UserFilter = is_same_user) -> list[Binding]:
-        return [Binding(o) for o in await list_bindings(self._api, scope) if is_own(o["spec"], scope.access)]
+        return [Binding(o) for o in await list_bindings(self.api, scope) if is_own(o["spec"], scope.access)]
 
     async def _settled_bindings(self, scope: Scope) -> list[Binding]:
         """Waits until the statuses show the mounted copies, which they omit while any mount of the Pod changes."""
@@ -436,7 +433,7 @@ class Operations:
             self._report_progress(version)
             return False
 
-        return Binding(await self._api.watch(BINDINGS, binding.object, observe, seconds))
+        return Binding(await self.api.watch(BINDINGS, binding.object, observe, seconds))
 
     def _report_progress(self, binding: Binding) -> None:
         if not binding.is_current:
@@ -452,6 +449,14 @@ def note_failed_unmount(original: BaseException | None, error: NodeMountsError) 
     if original is None:
         raise error
     original.add_note(f"The unmount failed too: {error}")
+
+
+def check_mounts(mounts: Sequence[Mount]) -> None:
+    _check_types("mounts", mounts, Mount, "Pass each as an argument of its own, such as Home(...) or *mounts.")
+    targets = [mount.target for mount in mounts]
+    for target in targets:
+        if targets.count(target) > 1:
+            raise invalid_argument("target", "two mounts have this target", target)
 
 
 def _check_types(argument: str, values: Sequence[object], types: type | tuple[type, ...], remedy: str) -> None:

@@ -74,10 +74,22 @@ def reference(destination: Destination, namespace: str, argument: str) -> Pod | 
 async def find_scope(api: Api, of: Pod | Claim, policy: str, user: str | None) -> Scope:
     access = await find_access(api, policy, user)
     if isinstance(of, Claim) and "author" not in access:  # an author may name only one Pod
-        claim = await api.get(CLAIMS, of.namespace, of.name)
-        owner = owner_reference(CLAIMS.api_version, CLAIMS.kind, claim["metadata"])
-        return Scope(of, owner, {"sandboxClaim": of.name}, access)
+        return claim_scope(await get_claim(api, of), access)
     return _pod_scope(await find_pod(api, of), access)
+
+
+async def get_claim(api: Api, of: Claim) -> Json:
+    claim = await api.get(CLAIMS, of.namespace, of.name)
+    if of.uid not in (None, claim["metadata"]["uid"]):
+        raise api_error("NotFound", f"the SandboxClaim {of.name} has been replaced", "Check whose the new claim is.")
+    return claim
+
+
+def claim_scope(claim: Json, access: Json) -> Scope:
+    metadata = claim["metadata"]
+    destination = Claim(metadata["name"], metadata["namespace"], metadata["uid"])
+    owner = owner_reference(CLAIMS.api_version, CLAIMS.kind, metadata)
+    return Scope(destination, owner, {"sandboxClaim": destination.name}, access)
 
 
 def _pod_scope(pod: Json, access: Json) -> Scope:
@@ -135,7 +147,7 @@ async def find_pod(api: Api, of: Pod | Claim) -> Json:
         if of.uid not in (None, pod["uid"]):
             raise api_error("NotFound", f"the Pod {of.name} has been replaced", "Check whose the new Pod is.")
         return pod
-    claim = await api.get(CLAIMS, of.namespace, of.name)
+    claim = await get_claim(api, of)
     name = claim.get("status", {}).get("sandbox", {}).get("name")
     remedy = "Wait until the claim is ready, and repeat the call."
     if not name:

@@ -60,7 +60,7 @@ class Client:
 
     def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounted":
         """Mounts all of `mounts` as one request, and waits. After a failure, correct the call and repeat it."""
-        return Mounted(*_run(self._call(timeout).mount(into, mounts, user)), self)
+        return Mounted(*run_blocking(self._call(timeout).mount(into, mounts, user)), self)
 
     def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
         """Unmounts what this client, the CLI or the Go client put at `targets`, and waits. Copies keep their changes.
@@ -68,21 +68,21 @@ class Client:
         Returns the targets that it found. Without `user`, a service unmounts those of any user that it acts for.
         For a workspace, it waits until the final save is stored.
         """
-        return _run(self._call(timeout).unmount(of, targets, user))
+        return run_blocking(self._call(timeout).unmount(of, targets, user))
 
     def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
         """Returns the user's writable copies: the unmounted ones, and those that a client has mounted."""
-        return _run(self._call(timeout).copies(of, user))
+        return run_blocking(self._call(timeout).copies(of, user))
 
     def discard(
         self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
     ) -> list[Copy]:
         """Unmounts copies, deletes their changes, and returns them. A target stands for all of its copies."""
-        return _run(self._call(timeout).discard(of, copies, user))
+        return run_blocking(self._call(timeout).discard(of, copies, user))
 
     def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Deletes the changes in the copy that is mounted at `target`, and waits for a new copy of the same base."""
-        _run(self._call(timeout).reset(of, target, user))
+        run_blocking(self._call(timeout).reset(of, target, user))
 
     def snapshot(
         self,
@@ -98,7 +98,7 @@ class Client:
 
         A snapshot is taken once: repeating a call with a `name` returns the first one, with a warning.
         """
-        return _run(self._call(timeout).snapshots.of_copy(of, target, name, ttl, user))
+        return run_blocking(self._call(timeout).snapshots.of_copy(of, target, name, ttl, user))
 
     def fork(
         self,
@@ -115,24 +115,24 @@ class Client:
 
         Forks of one checkpoint share a snapshot, which is purged some minutes after the last call's timeout.
         """
-        return Mounted(*_run(self._call(timeout).fork(snapshot, into, target, size, secret_name, user)), self)
+        return Mounted(*run_blocking(self._call(timeout).fork(snapshot, into, target, size, secret_name, user)), self)
 
     def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
         """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its forks are not affected.
 
         Its content is purged at once. With `retain`, it is retained for some days, as after kubectl delete.
         """
-        _run(self._call(timeout).snapshots.delete(snapshot, retain=retain))
+        run_blocking(self._call(timeout).snapshots.delete(snapshot, retain=retain))
 
     def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
     ) -> list[WorkspaceStatus]:
         """Lists the workspaces of a service's `user`, or of an `author`, with one request. Without either, all."""
-        return _run(self._call(timeout).workspaces.find(namespace, user, author))
+        return run_blocking(self._call(timeout).workspaces.find(namespace, user, author))
 
     def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
-        return _run(self._call(timeout).workspaces.status(workspace, user))
+        return run_blocking(self._call(timeout).workspaces.status(workspace, user))
 
     def save_workspace(
         self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
@@ -145,7 +145,7 @@ class Client:
         The first checkpoint of a workspace with an image or a Git base needs a mount. Until then, the result has the
         number 0 and no note, and only the calls that read take it.
         """
-        return _run(self._call(timeout).history.save(workspace, note, user))
+        return run_blocking(self._call(timeout).history.save(workspace, note, user))
 
     def rewind(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
@@ -157,7 +157,7 @@ class Client:
 
         If a process uses the mount, it raises WorkspaceBusyError. Under gVisor, that process gets I/O errors instead.
         """
-        return _run(self._call(timeout).history.rewind(workspace, checkpoint, user))
+        return run_blocking(self._call(timeout).history.rewind(workspace, checkpoint, user))
 
     def drop_history(
         self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
@@ -166,7 +166,7 @@ class Client:
 
         By default it saves the workspace, and keeps only that checkpoint. Returns what may still have deleted files.
         """
-        return _run(self._call(timeout).history.drop(workspace, before, user))
+        return run_blocking(self._call(timeout).history.drop(workspace, before, user))
 
     def snapshot_workspace(
         self,
@@ -180,15 +180,17 @@ class Client:
         timeout: float = 600,
     ) -> Snapshot:
         """Like `snapshot`, for a workspace, mounted or not: as it is, a `checkpoint`, or a `recovered` writer's."""
-        return _run(self._call(timeout).snapshots.of_workspace(workspace, checkpoint, recovered, name, ttl, user))
+        return run_blocking(
+            self._call(timeout).snapshots.of_workspace(workspace, checkpoint, recovered, name, ttl, user)
+        )
 
     def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Lets the next Pod continue from the last save, without the later changes of a writer whose node is lost."""
-        _run(self._call(timeout).workspaces.take_over(workspace, writer, user))
+        run_blocking(self._call(timeout).workspaces.take_over(workspace, writer, user))
 
     def discard_lost(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> None:
         """Accepts the loss of these writers' changes, and deletes what was recovered of them."""
-        _run(self._call(timeout).workspaces.discard_lost(workspace, writers, user))
+        run_blocking(self._call(timeout).workspaces.discard_lost(workspace, writers, user))
 
     def delete_workspace(
         self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
@@ -197,28 +199,28 @@ class Client:
 
         Its files are purged at once. With `retain`, they are retained for some days, as after kubectl delete.
         """
-        _run(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
+        run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
 
     def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
         """Deletes the mounts, workspaces, snapshots and retained data of a service's user in a namespace, and waits.
 
         Their files are purged, which cannot be undone. First end the user's sandboxes. Secrets and home folders stay.
         """
-        _run(self._call(timeout).users.delete(user, namespace))
+        run_blocking(self._call(timeout).users.delete(user, namespace))
 
     def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
     ) -> list[RetainedData]:
         """Lists the files of deleted workspaces and snapshots that are retained. With `user`, only that user's."""
-        return _run(self._call(timeout).retained.find(namespace, user))
+        return run_blocking(self._call(timeout).retained.find(namespace, user))
 
     def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
         """Deletes one of the results of `retained` for ever, and waits."""
-        _run(self._call(timeout).retained.purge(data))
+        run_blocking(self._call(timeout).retained.purge(data))
 
     def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
-        return _run(self._call(timeout).export(None, workspace, user).checkpoints())
+        return run_blocking(self._call(timeout).export(None, workspace, user).checkpoints())
 
     def listdir(
         self,
@@ -235,7 +237,7 @@ class Client:
         `path` is relative to the mount, and no symlink in it is followed. `checkpoint` is one of a workspace's: by
         default the newest, and 0 for what it has started from.
         """
-        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path))
+        return run_blocking(self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path))
 
     def read(
         self,
@@ -249,7 +251,7 @@ class Client:
         timeout: float = 600,
     ) -> bytes:
         """Like `listdir`, for the content of a regular file. It fails if that has more than `max_bytes`."""
-        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes))
+        return run_blocking(self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes))
 
     def diff(
         self,
@@ -267,7 +269,9 @@ class Client:
         It leaves out .git and new files that the base's .gitignore ignores, unless `ignored` is true. A mounted
         workspace's changes since its last save are in no checkpoint: call `save_workspace` first.
         """
-        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored))
+        return run_blocking(
+            self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored)
+        )
 
     def patch(
         self,
@@ -286,7 +290,7 @@ class Client:
         A file that `to` names is replaced only on success. After an exception, discard what a stream has received.
         """
         export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
-        return _run(export.patch(to, ignored=ignored))
+        return run_blocking(export.patch(to, ignored=ignored))
 
     def export(
         self,
@@ -305,7 +309,9 @@ class Client:
 
         `git` includes .git and Git's settings and hooks elsewhere, with which Git runs the sandbox's code.
         """
-        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint, since).write(to, path, git))
+        return run_blocking(
+            self._call(timeout).export(snapshot, workspace, user, checkpoint, since).write(to, path, git)
+        )
 
     def close(self) -> None:
         """Closes the connections, unless the caller passed `api_client`. Mounts stay."""
@@ -333,7 +339,7 @@ class Mounted:
 
     def unmount(self, *, timeout: float = 120) -> None:
         """See `Client.unmount`."""
-        _run(self._client._call(timeout).unmount_in(self._scope, self.targets))
+        run_blocking(self._client._call(timeout).unmount_in(self._scope, self.targets))
 
     def __enter__(self) -> Self:
         return self
@@ -357,7 +363,7 @@ def _load_configuration() -> client.Configuration:
     return configuration
 
 
-def _run(work: Coroutine[Any, Any, T]) -> T:
+def run_blocking(work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine that never suspends. Unlike asyncio.run, this also works in a notebook's event loop."""
     try:
         work.send(None)

@@ -23,6 +23,8 @@ class Claim:
 
     name: str
     namespace: str
+    uid: str | None = None
+    """If it is set, a claim with another UID counts as not found."""
 
 
 class Sandbox(Protocol):

@@ -1,0 +1,14 @@
+"""The clients of k8s-agent-sandbox, with mounts. They need the extra `sandboxes`.
+
+_sync and _async subclass the SDK, and only pass the calls on. The rest is written once, as coroutines (see _api):
+_claims creates and finds sandboxes, _storage works on the mounts of one, and _runtime runs its commands.
+"""
+
+try:
+    from ._async import AsyncSandbox, AsyncSandboxClient
+    from ._sync import Sandbox, SandboxClient
+except ModuleNotFoundError as error:
+    error.add_note("hint: install this package with its extra, as node-mounts[sandboxes].")
+    raise
+
+__all__ = ["AsyncSandbox", "AsyncSandboxClient", "Sandbox", "SandboxClient"]

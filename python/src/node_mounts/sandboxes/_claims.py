@@ -1,0 +1,243 @@
+"""Creates, finds and ends the sandboxes of one client."""
+
+import logging
+import math
+import os
+import secrets
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+from weakref import WeakValueDictionary
+
+from k8s_agent_sandbox.exceptions import SandboxNotFoundError
+
+from .._api import CLAIMS, unless_not_found
+from .._bindings import Binding
+from .._errors import NodeMountsError, invalid_argument, mount_error
+from .._mounts import Mount
+from .._operations import Operations, check_mounts
+from .._types import Checkpoint, Json
+from ._request import REQUEST_LABEL, USER_LABEL, Request, digest
+from ._sdk import result_of
+from ._storage import Storage, bindings_of, has_ended
+
+# A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
+DEFAULT_LIFETIME = 8 * 3600
+TOKEN_KEY_VARIABLE = "NODE_MOUNTS_TOKEN_KEY"
+# A random value for each call. With it, a call that fails finds the claim that it has created, and no other.
+CALL_LABEL = "mounts.datalayer.io/call"
+# How long a failed call tries to delete its claim, which otherwise expires.
+RELEASE_TIMEOUT = 10
+# How long the end of a sandbox waits for its final saves.
+END_TIMEOUT = 600
+
+
+class Claims:
+    """`sdk` has the methods of the SDK's own client, and `new_lock` returns a lock of threading or of asyncio."""
+
+    def __init__(
+        self,
+        sdk: Any,
+        new_lock: Callable[[], Any],
+        call: Callable[[float], Operations],
+        *,
+        user: str | None,
+        mounts: Sequence[Mount],
+        lifetime: int,
+        token_key: str | None,
+    ) -> None:
+        if type(lifetime) is not int or lifetime <= 0:
+            raise invalid_argument("shutdown_after_seconds", "every sandbox expires: it must be a positive integer")
+        self.token_key = token_key or os.environ.get(TOKEN_KEY_VARIABLE)
+        self.namespace = call(0).namespace
+        self._policy = call(0).policy
+        self._sdk = sdk
+        self._call = call
+        self._user = user
+        self._mounts = _checked(mounts)
+        self._lifetime = lifetime
+        self._new_lock = new_lock
+        self._locks: WeakValueDictionary[str, Any] = WeakValueDictionary()  # by the digest of a request
+        self._locks_guard = threading.Lock()
+
+    def request(
+        self,
+        warmpool: str,
+        namespace: str | None,
+        user: str | None,
+        mounts: Sequence[Mount],
+        workdir: str | None,
+        timeout: float,
+        options: Json,
+    ) -> Request:
+        """Completes the arguments of create_sandbox with those of the client."""
+        by_target = {mount.target: mount for mount in (*self._mounts, *_checked(mounts))}
+        user = self._user if user is None else user
+        return Request(warmpool, namespace or self.namespace, user, [*by_target.values()], workdir, timeout, options)
+
+    async def create(self, request: Request) -> Any:
+        """Returns a sandbox that has the mounts."""
+        deadline = time.monotonic() + request.timeout
+        if not request.is_exclusive():
+            return await self._create_new(request, deadline)
+        key = request.labels(self._policy)[REQUEST_LABEL]
+        async with self._one_at_a_time(key):
+            if claim := await self._find_equal(request, key):
+                return await self._continue(claim, request, deadline)
+            return await self._create_new(request, deadline)
+
+    @asynccontextmanager
+    async def _one_at_a_time(self, key: str) -> AsyncIterator[None]:
+        with self._locks_guard:
+            lock = self._locks.setdefault(key, self._new_lock())
+        await result_of(lock.acquire())
+        try:
+            yield
+        finally:
+            lock.release()
+
+    async def _find_equal(self, request: Request, key: str) -> Json | None:
+        """Returns the claim of an equal call. Of several, it prefers the one that has got the workspaces."""
+        api = self._call(request.timeout).api
+        found = None
+        for claim in await api.list(CLAIMS, request.namespace, f"{REQUEST_LABEL}={key}"):
+            if has_ended(claim):
+                continue
+            # Whoever can create a claim can set its labels. Admission has checked the user of a MountBinding.
+            for binding in await Storage(self._call, claim, request.user).own_bindings(request.timeout):
+                if binding.object["spec"]["policy"] != self._policy or not binding.same_workspaces(request.entries()):
+                    continue
+                if binding.condition["status"] == "True":
+                    return claim
+                found = claim
+        return found
+
+    async def _continue(self, claim: Json, request: Request, deadline: float) -> Any:
+        """A failure releases nothing, because another caller may be using the sandbox."""
+        storage = Storage(self._call, claim, request.user)
+        await storage.extend(self._lifetime_of(request), deadline - time.monotonic())
+        await storage.mount(request.mounts, deadline - time.monotonic())
+        sandbox = await result_of(self._sdk.get_sandbox(storage.claim.name, request.namespace))
+        sandbox._bind(self, storage)
+        return sandbox
+
+    async def _create_new(self, request: Request, deadline: float) -> Any:
+        if request.options.get("adopt_existing") and (name := request.options.get("claim_name")):
+            with unless_not_found():  # before the SDK tracks another user's claim, and so may delete it
+                await self._open(name, request.namespace, request.user, request.timeout)
+        call = secrets.token_hex(8)
+        labels = (request.options.get("labels") or {}) | request.labels(self._policy) | {CALL_LABEL: call}
+        options = request.options | {"labels": labels, "shutdown_after_seconds": self._lifetime_of(request)}
+        sandbox = None
+        try:
+            timeout = math.ceil(request.timeout)
+            sandbox = await result_of(self._sdk.create_sandbox(request.warmpool, request.namespace, timeout, **options))
+            claim = await self._call(request.timeout).api.get(CLAIMS, request.namespace, sandbox.claim_name)
+            _check_user(claim, [], request.user)
+            storage = Storage(self._call, claim, request.user)
+            if claim["metadata"].get("labels", {}).get(CALL_LABEL) != call:  # it was adopted
+                await storage.load(request.timeout)
+            if request.mounts:
+                await storage.mount(request.mounts, deadline - time.monotonic())
+        except BaseException as error:
+            await self._release(request.namespace, call, sandbox, error)
+            raise
+        sandbox._bind(self, storage)
+        return sandbox
+
+    def _lifetime_of(self, request: Request) -> int:
+        lifetime = request.options.get("shutdown_after_seconds")
+        return self._lifetime if lifetime is None else lifetime
+
+    async def _release(self, namespace: str, call: str, sandbox: Any, cause: BaseException) -> None:
+        """Deletes the claim that a call has created, if any. No command has run in it, so nothing is unsaved."""
+        api = self._call(RELEASE_TIMEOUT).api
+        try:
+            for claim in await api.list(CLAIMS, namespace, f"{CALL_LABEL}={call}"):
+                await api.delete(CLAIMS, claim)
+                cause.add_note(f"The SandboxClaim {claim['metadata']['name']} was released.")
+                if sandbox is not None:
+                    await result_of(sandbox.terminate())  # so that the SDK forgets it
+        except Exception as error:
+            cause.add_note(f"A SandboxClaim may stay until it expires: {error}")
+
+    async def get(self, name: str, namespace: str | None, user: str | None, timeout: int, options: Json) -> Any:
+        """Returns a sandbox that exists, with the user and the mounts that it has."""
+        namespace = namespace or self.namespace
+        user = self._user if user is None else user
+        try:
+            storage = await self._open(name, namespace, user, timeout, may_infer_user=True)
+        except NodeMountsError as error:
+            if error.reason == "NotFound":  # the SDK's adapters then create another one
+                raise SandboxNotFoundError(error.message) from error
+            raise
+        await storage.load(timeout)
+        if self._mounts and not storage.entries:  # its creator has died before it could mount
+            await storage.mount(self._mounts, timeout)
+        sandbox = await result_of(self._sdk.get_sandbox(name, namespace, timeout, **options))
+        sandbox._bind(self, storage)
+        return sandbox
+
+    async def _open(
+        self, name: str, namespace: str, user: str | None, timeout: float, *, may_infer_user: bool = False
+    ) -> Storage:
+        """Raises PolicyDenied if the claim is another user's."""
+        api = self._call(timeout).api
+        claim = await api.get(CLAIMS, namespace, name)
+        bindings = await bindings_of(api, claim)
+        if user is None and may_infer_user:
+            user = min(_users_of(bindings), default=None)
+        _check_user(claim, bindings, user)
+        return Storage(self._call, claim, user)
+
+    async def delete(self, name: str, namespace: str | None) -> None:
+        """The SDK's method terminates a sandbox that it tracks, but of any other it only deletes the claim."""
+        namespace = namespace or self.namespace
+        try:
+            storage = None
+            with unless_not_found():
+                storage = Storage(self._call, await self._call(END_TIMEOUT).api.get(CLAIMS, namespace, name), None)
+                await storage.delete_claim(END_TIMEOUT)
+            await result_of(self._sdk.delete_sandbox(name, namespace))
+            if storage:
+                await storage.until_saved(END_TIMEOUT)
+        except NodeMountsError as error:
+            logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
+
+    async def fork(self, origin: Storage, checkpoint: Checkpoint | int | None, timeout: float) -> Any:
+        spec = origin.claim_spec
+        pod = spec.get("additionalPodMetadata", {})  # a NetworkPolicy may select its labels
+        options = {
+            "pod_labels": pod.get("labels"),
+            "pod_annotations": pod.get("annotations"),
+            "env": {variable["name"]: variable["value"] for variable in spec.get("env", [])},
+            "volume_claim_templates": spec.get("volumeClaimTemplates"),
+        }
+        deadline = time.monotonic() + timeout
+        async with origin.forked_mounts(checkpoint, timeout) as mounts:
+            warmpool = spec["warmPoolRef"]["name"]
+            request = Request(warmpool, origin.claim.namespace, origin.user, mounts, origin.workdir(), timeout, options)
+            return await self._create_new(request, deadline)
+
+
+def _checked(mounts: Sequence[Mount]) -> tuple[Mount, ...]:
+    if not isinstance(mounts, Sequence):
+        raise invalid_argument("mounts", f"the mounts must be a list, not {type(mounts).__name__}")
+    if mounts:
+        check_mounts(mounts)
+    return tuple(mounts)
+
+
+def _users_of(bindings: Sequence[Binding]) -> set[str]:
+    return {binding.object["spec"]["user"] for binding in bindings if "user" in binding.object["spec"]}
+
+
+def _check_user(claim: Json, bindings: Sequence[Binding], user: str | None) -> None:
+    """The first user's processes may still run in a sandbox, and would get the keys and the files of a second."""
+    created_for = claim["metadata"].get("labels", {}).get(USER_LABEL)
+    if created_for not in (None, digest(user)) or _users_of(bindings) - {user}:
+        error = mount_error("PolicyDenied", f"the SandboxClaim {claim['metadata']['name']} belongs to another user")
+        error.remedy = "Pass its own user as user=, or create another sandbox."
+        raise error

@@ -1,0 +1,192 @@
+"""Runs commands in sandboxd, through `node-mounts-sandbox runtime run`. internal/sandbox has the other side."""
+
+import hashlib
+import hmac
+import shlex
+import threading
+import time
+import warnings
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError
+from k8s_agent_sandbox.models import ExecutionResult
+from pydantic import SecretStr
+
+from .._api import RETRY_INTERVAL
+from .._errors import WorkspaceWarning, mount_error, timeout_error
+from .._workspaces import warn_of_problems
+from ._request import is_copy
+from ._sdk import result_of
+from ._storage import Storage
+
+# A command travels in the environment, because quoting it could make it exceed the 128 KiB of an argument.
+COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
+# `runtime start` sets this to its own path.
+PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
+# The start of the output of `runtime run`, if it has not run the command because a mount is missing.
+NOT_MOUNTED = "error: the sandbox lacks its mounts"
+NO_RUNTIME = "error: node-mounts-sandbox has not started this sandboxd"
+# How long a call for files waits for a Pod or a mount that is on its way.
+PREPARE_TIMEOUT = 60
+
+Environment = dict[str, str] | None
+
+
+def token_of(key: str, pod_uid: str) -> str:
+    """Returns the bearer token of one Pod's sandboxd. Code in that Pod can learn it, so it must open no other."""
+    return hmac.new(key.strip().encode(), f"sandboxd {pod_uid}".encode(), hashlib.sha256).hexdigest()
+
+
+class _NotStartedError(Exception):
+    """The command is known not to have run, so it can be sent again."""
+
+
+class Runtime:
+    """The connection to a sandbox's current Pod. `new_connector` and `new_executor` are classes of the SDK."""
+
+    storage: Storage  # the client sets these two before it returns the sandbox
+    token_key: str | None
+
+    def __init__(self, sandbox: Any, new_connector: Callable[..., Any], new_executor: Callable[..., Any]) -> None:
+        self._sandbox = sandbox
+        self._new_connector = new_connector
+        self._new_executor = new_executor
+        self._lock = threading.Lock()  # guards the replacement of the next two
+        self.connector = sandbox.connector
+        self._pod_uid: str | None = None  # whose token the connector has
+        self._is_connected = False  # whether that Pod is assumed to be there
+
+    async def run(
+        self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
+    ) -> ExecutionResult:
+        """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
+        self._check_usable()
+        deadline = time.monotonic() + timeout
+        while True:
+            try:
+                return await self._try(command, timeout, command_timeout, env, cwd)
+            except _NotStartedError as cause:
+                self._is_connected = False
+                await self._raise_if_futile(cause, deadline)
+            await self.storage.call(0).api.transport.sleep(RETRY_INTERVAL)
+
+    async def prepare(self, timeout: float = PREPARE_TIMEOUT) -> None:
+        """Makes the mounted working directory the root of sandboxd's files, which any command does."""
+        result = await self.run("", timeout, None, None, None)
+        if result.exit_code != 0:
+            raise mount_error("WorkdirNotMounted", result.stderr.strip())
+
+    async def start(self, command: str, timeout: float, env: Environment, cwd: str | None, **options: Any) -> Any:
+        await self.prepare(timeout)
+        script, env = self._wrap(command, env, cwd)
+        return await result_of(self._executor().start(script, timeout, env=env, **options))
+
+    def _check_usable(self) -> None:
+        if not self._sandbox.is_active:
+            raise SandboxNotReadyError("The sandbox has been terminated, or its connection closed.")
+        if not self.connector.is_sandboxd():
+            raise mount_error("RuntimeUnsupported", "the connection_config is for another runtime than sandboxd")
+
+    async def _try(
+        self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
+    ) -> ExecutionResult:
+        if not self._is_connected:
+            await self._connect(timeout)
+        pod_uid = self._pod_uid
+        script, env = self._wrap(command, env, cwd)
+        try:
+            result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
+        except (SandboxNotReadyError, SandboxPortForwardError) as error:
+            raise _NotStartedError(str(error)) from error
+        except RuntimeError as error:
+            await self._explain(error, pod_uid, timeout)
+            raise
+        if result.exit_code != 0 and result.stderr.startswith(NOT_MOUNTED):
+            raise _NotStartedError(result.stderr.strip().removeprefix("error: "))
+        if result.exit_code != 0 and result.stderr.startswith(NO_RUNTIME):
+            raise mount_error("RuntimeUnsupported", NO_RUNTIME.removeprefix("error: "))
+        return result
+
+    async def _explain(self, error: RuntimeError, pod_uid: str | None, timeout: float) -> None:
+        """Raises a better error than the SDK's, if there is one."""
+        self._is_connected = False
+        if not isinstance(cause := error.__cause__, grpc.RpcError):
+            return
+        code, details = cause.code(), cause.details() or ""
+        if code == grpc.StatusCode.UNAUTHENTICATED:
+            if await self.storage.find_pod_uid(timeout) == pod_uid:
+                raise mount_error("TokenRefused", "sandboxd refuses the client's token") from error
+            raise _NotStartedError("the Pod is being replaced") from error
+        lacks_workdir = code == grpc.StatusCode.NOT_FOUND
+        # gRPC has the same code for a connection that breaks while the command runs.
+        never_connected = code == grpc.StatusCode.UNAVAILABLE and details.startswith("failed to connect")
+        if lacks_workdir or never_connected:
+            raise _NotStartedError(details) from error
+
+    async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
+        """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
+        bindings = await self.storage.load(deadline - time.monotonic())
+        for binding in bindings:
+            for status in binding.with_state("Failed"):
+                if not binding.is_in_place(status["target"]):
+                    raise mount_error(status["reason"], status.get("message", ""), status["target"]) from cause
+        if time.monotonic() < deadline:
+            return
+        for binding in bindings:
+            for status in binding.with_state("Pending"):
+                raise timeout_error(status["reason"], status.get("message", str(cause)), status["target"]) from cause
+        raise timeout_error("RuntimeUnreachable", str(cause)) from cause
+
+    async def _connect(self, timeout: float) -> None:
+        """Gives the connector the token of the claim's Pod, which is another one after an eviction or a resume."""
+        pod_uid = await self.storage.find_pod_uid(timeout)
+        if pod_uid is None:
+            raise _NotStartedError("the sandbox has no Pod")
+        with self._lock:
+            previous_connector, previous_uid = self.connector, self._pod_uid
+            if pod_uid != previous_uid:
+                self.connector = self._connector_for(pod_uid)
+                self._pod_uid = pod_uid
+        self._is_connected = True
+        if pod_uid == previous_uid:
+            return
+        await result_of(previous_connector.close())
+        if previous_uid is not None:
+            await self._warn_of_losses(timeout)
+
+    def _connector_for(self, pod_uid: str) -> Any:
+        sandbox = self._sandbox
+        config = sandbox.connection_config
+        if self.token_key:
+            config = config.model_copy(update={"auth_token": SecretStr(token_of(self.token_key, pod_uid))})
+        return self._new_connector(
+            sandbox_id=sandbox.sandbox_id,
+            namespace=sandbox.namespace,
+            connection_config=config,
+            k8s_helper=sandbox.k8s_helper,
+            get_pod_ip=sandbox.get_pod_ip,
+            get_pod_name=sandbox.get_pod_name,
+            get_service_fqdn=sandbox.get_service_fqdn,
+        )
+
+    async def _warn_of_losses(self, timeout: float) -> None:
+        for binding in await self.storage.load(timeout):
+            warn_of_problems(binding.object)
+        for target, entry in self.storage.entries.items():
+            if is_copy(entry) and "workspace" not in entry:
+                problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
+                problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
+                warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+
+    def _executor(self) -> Any:
+        return self._new_executor(self.connector, self._sandbox.tracer, self._sandbox.trace_service_name)
+
+    def _wrap(self, command: str, env: Environment, cwd: str | None) -> tuple[str, dict[str, str]]:
+        """Returns the script for sandboxd's shell, and its environment."""
+        env = env or {}
+        flags = [f"--workdir={self.storage.workdir() or ''}", f"--chdir={cwd or ''}", *(f"--keep={v}" for v in env)]
+        check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo "{NO_RUNTIME}" >&2; exit 1; }}'
+        run = f'exec "${PROGRAM_VARIABLE}" runtime run {shlex.join([*flags, *self.storage.entries])}'
+        return f"{check}; {run}", env | {COMMAND_VARIABLE: command}

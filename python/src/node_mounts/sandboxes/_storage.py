@@ -1,0 +1,254 @@
+"""The mounts of one sandbox: what they are, their history, and their final save."""
+
+import secrets
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from .._api import CLAIMS, WORKSPACES, Api, unless_not_found
+from .._bindings import Binding
+from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
+from .._export import Export
+from .._forks import FOR_FORKS_SUFFIX, MAX_WAIT, SLACK
+from .._mounts import Fork, Mount
+from .._operations import Operations
+from .._scope import claim_scope, find_access, find_pod, get_claim, is_same_user, list_bindings, list_related_bindings
+from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary, Rewound, Snapshot
+from .._writes import Races, object_name
+from ._request import WORKDIR_LABEL, default_workdir, digest, is_copy
+
+
+async def bindings_of(api: Api, claim: Json) -> list[Binding]:
+    """Returns all users' MountBindings for a claim and for its Pod."""
+    scope = claim_scope(claim, {})
+    return [Binding(o) for o in await list_bindings(api, scope) + await list_related_bindings(api, scope)]
+
+
+def _expiry_of(claim: Json) -> datetime | None:
+    time = claim["spec"].get("lifecycle", {}).get("shutdownTime")
+    return datetime.fromisoformat(time) if time else None
+
+
+def has_ended(claim: Json) -> bool:
+    expiry = _expiry_of(claim)
+    has_expired = expiry is not None and expiry <= datetime.now(UTC)
+    return has_expired or "deletionTimestamp" in claim["metadata"]
+
+
+@dataclass(frozen=True)
+class _SameMount(Mount):
+    """Repeats an entry of another MountBinding."""
+
+    _member = "entry"
+    entry: Json
+
+    def to_dict(self) -> Json:
+        return self.entry
+
+
+class Storage:
+    """One user's mounts in one SandboxClaim, and not in a later one of the same name. Timeouts are in seconds."""
+
+    def __init__(self, call: Callable[[float], Operations], claim: Json, user: str | None) -> None:
+        metadata = claim["metadata"]
+        self.call = call
+        self.claim = Claim(metadata["name"], metadata["namespace"], metadata["uid"])
+        self.claim_spec: Json = claim["spec"]
+        self.user = user
+        # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
+        self.entries: dict[str, Json] = {}
+        self.changes_lost: dict[str, Loss] = {}
+        self._object = claim
+        self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
+
+    def workdir(self) -> str | None:
+        """Returns the target in which commands start, or None if no directory is mounted."""
+        entries = self.entries
+        recorded = self._object["metadata"].get("labels", {}).get(WORKDIR_LABEL)
+        if recorded in (None, digest(None)):
+            return default_workdir(entries)
+        for target in entries:
+            if digest(target) == recorded:
+                return target
+        # In any other directory, the work would not be saved where the caller expects it.
+        raise mount_error("WorkdirNotMounted", f"the working directory of {self.claim.name} is not mounted")
+
+    async def own_bindings(self, timeout: float) -> list[Binding]:
+        call = self.call(timeout)
+        access = await find_access(call.api, call.policy, self.user)
+        return [b for b in await bindings_of(call.api, self._object) if is_same_user(b.object["spec"], access)]
+
+    async def load(self, timeout: float) -> list[Binding]:
+        """Reads the mounts, which other clients can change too."""
+        await self._read_claim(self.call(timeout).api)
+        bindings = await self.own_bindings(timeout)
+        self.entries = {target: entry for binding in bindings for target, entry in binding.entries.items()}
+        for binding in bindings:
+            self.changes_lost = self.changes_lost | binding.losses(binding.entries)
+        return bindings
+
+    async def _read_claim(self, api: Api) -> Json:
+        with unless_not_found():
+            return await get_claim(api, self.claim)
+        remedy = "Call create_sandbox() again, which continues its workspaces. extend() postpones an expiry."
+        raise api_error("NotFound", f"the SandboxClaim {self.claim.name} has expired or was deleted", remedy)
+
+    async def find_pod_uid(self, timeout: float) -> str | None:
+        """Returns None while the claim has no Pod."""
+        with unless_not_found():
+            return str((await find_pod(self.call(timeout).api, self.claim))["uid"])
+        return None
+
+    async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
+        _, _, losses, _ = await self.call(timeout).mount(self.claim, mounts, self.user)
+        self.entries = self.entries | {mount.target: mount.to_dict() for mount in mounts}
+        self.changes_lost = self.changes_lost | dict(losses)
+
+    async def unmount(self, targets: Sequence[str], timeout: float) -> None:
+        if (workdir := self.workdir()) in targets:
+            raise invalid_argument("targets", "it is the working directory", workdir, "Call terminate() instead.")
+        await self.call(timeout).unmount(self.claim, targets, self.user)
+        self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
+
+    async def extend(self, seconds: int, timeout: float) -> None:
+        """Makes the claim last for at least so long from now."""
+        if type(seconds) is not int or seconds <= 0:
+            raise invalid_argument("seconds", "the seconds must be a positive integer")
+        api = self.call(timeout).api
+        desired = datetime.now(UTC) + timedelta(seconds=seconds)
+        races = Races()
+        while True:
+            claim = await self._read_claim(api)
+            expiry = _expiry_of(claim)
+            if expiry is None or expiry >= desired:
+                return
+            with races.suppressed():
+                await api.update(CLAIMS, claim, {}, {"lifecycle": {"shutdownTime": f"{desired:%Y-%m-%dT%H:%M:%SZ}"}})
+                return
+
+    async def delete_claim(self, timeout: float) -> bool:
+        """Notes what until_saved waits for, and deletes the claim. Returns False if a later one has its name."""
+        api = self.call(timeout).api
+        for binding in await bindings_of(api, self._object):
+            self._unsaved |= {status["name"]: status for status in binding.workspace_statuses if "writer" in status}
+        # The MountBindings of a claim that has expired are gone, although its Pod may still be saving.
+        pod = self._object.get("status", {}).get("sandbox", {}).get("name")
+        for name in set(self._workspaces().values()) - self._unsaved.keys():
+            with unless_not_found():
+                status = (await api.get(WORKSPACES, self.claim.namespace, name))["status"]
+                if "writer" in status and status.get("podName") == pod:
+                    self._unsaved[name] = {"writer": status["writer"]}
+        return await api.delete(CLAIMS, self._object)
+
+    async def until_saved(self, timeout: float) -> None:
+        workspaces = self.call(timeout).workspaces
+        for name, status in list(self._unsaved.items()):
+            await workspaces.until_released(name, self.claim.namespace, status)
+            await workspaces.warn_of_loss(name, self.claim.namespace)
+            self._unsaved.pop(name, None)
+
+    def _workspaces(self) -> dict[str, str]:
+        """Returns the names by target."""
+        return {target: entry["workspace"]["name"] for target, entry in self.entries.items() if "workspace" in entry}
+
+    def _target_of(self, target: str | None, checkpoint: Checkpoint | int | None = None) -> str:
+        """Returns the target that a call means: the one that it names, that of its checkpoint, or the workdir."""
+        if target is None and isinstance(checkpoint, Checkpoint):
+            target = next((t for t, name in self._workspaces().items() if name == checkpoint.workspace), None)
+        target = target or self.workdir()
+        if target is None or not is_copy(self.entries.get(target, {})):
+            remedy = "Mount a Workspace, or pass its target as target=."
+            raise invalid_argument("target", "the sandbox has no workspace or writable copy there", target, remedy)
+        return target
+
+    def _workspace_at(self, target: str) -> str:
+        """Returns "NAMESPACE/NAME"."""
+        if name := self._workspaces().get(target):
+            return f"{self.claim.namespace}/{name}"
+        remedy = "To keep the changes of a fork or another copy, call patch(), or Client.snapshot()."
+        raise invalid_argument("target", "only a workspace has checkpoints", target, remedy)
+
+    async def checkpoint(self, note: str | None, target: str | None, timeout: float) -> Checkpoint:
+        await self.load(timeout)
+        return await self.call(timeout).history.save(self._workspace_at(self._target_of(target)), note, self.user)
+
+    async def checkpoints(self, target: str | None, timeout: float) -> list[Checkpoint]:
+        await self.load(timeout)
+        workspace = self._workspace_at(self._target_of(target))
+        return await self.call(timeout).export(None, workspace, self.user).checkpoints()
+
+    async def rewind(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> Rewound:
+        await self.load(timeout)  # it fails once the sandbox has ended, when another one may have the workspace
+        workspace = self._workspace_at(self._target_of(target, checkpoint))
+        return await self.call(timeout).history.rewind(workspace, checkpoint, self.user)
+
+    async def diff(self, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float) -> Diff:
+        async with self._present_state(since, target, timeout) as export:
+            return await export.diff(ignored=ignored)
+
+    async def patch(
+        self, to: Output, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float
+    ) -> PatchSummary:
+        async with self._present_state(since, target, timeout) as export:
+            return await export.patch(to, ignored=ignored)
+
+    @asynccontextmanager
+    async def _present_state(
+        self, since: Checkpoint | int | None, target: str | None, timeout: float
+    ) -> AsyncIterator[Export]:
+        """Stores a copy as it is now, because only the store can be read."""
+        call = self.call(timeout)
+        await self.load(timeout)
+        target = self._target_of(target, since)
+        if target in self._workspaces() or since is not None:
+            workspace = self._workspace_at(target)
+            yield call.export(None, workspace, self.user, await call.history.save(workspace, None, self.user), since)
+            return
+        async with self._snapshot_of(target, timeout) as snapshot:
+            yield call.export(snapshot, None, self.user)
+
+    @asynccontextmanager
+    async def _snapshot_of(self, target: str, timeout: float) -> AsyncIterator[Snapshot]:
+        """Takes a snapshot that no policy shares, and that is purged after the block, or else after its TTL."""
+        name = object_name(self.claim.name, secrets.token_hex(5) + FOR_FORKS_SUFFIX)
+        ttl = timedelta(seconds=min(timeout, MAX_WAIT) + SLACK)
+        try:
+            yield await self.call(timeout).snapshots.of_copy(self.claim, target, name, ttl, self.user)
+        finally:
+            with suppress(NodeMountsError):  # with the timeout 0, it does not wait for the purge
+                await self.call(0).snapshots.delete(f"{self.claim.namespace}/{name}", retain=False)
+
+    @asynccontextmanager
+    async def forked_mounts(self, checkpoint: Checkpoint | int | None, timeout: float) -> AsyncIterator[list[Mount]]:
+        """Returns the same mounts, with a fork in place of each writable copy. They can be mounted during the block."""
+        call = self.call(timeout)
+        await self.load(timeout)
+        chosen = {} if checkpoint is None else await self._resolve(checkpoint, timeout)
+        mounts: list[Mount] = []
+        async with AsyncExitStack() as snapshots:
+            for target, entry in self.entries.items():
+                if not is_copy(entry):
+                    mounts.append(_SameMount(target, entry))
+                    continue
+                source: Snapshot | Checkpoint
+                if "workspace" in entry:
+                    source = chosen.get(target) or await call.history.save(self._workspace_at(target), None, self.user)
+                else:
+                    source = await snapshots.enter_async_context(self._snapshot_of(target, timeout))
+                name, _ = await call.forks.find_source(source, self.claim.namespace, target, self.user)
+                mounts.append(Fork(target, name, allow_exec=entry.get("allowExec"), owner=entry.get("owner")))
+            yield mounts
+
+    async def _resolve(self, checkpoint: Checkpoint | int, timeout: float) -> dict[str, Checkpoint]:
+        """Returns a checkpoint by the target of its workspace."""
+        target = self._target_of(None, checkpoint)
+        workspace = self._workspace_at(target)
+        if isinstance(checkpoint, Checkpoint):
+            if f"{checkpoint.namespace}/{checkpoint.workspace}" != workspace:
+                raise invalid_argument("checkpoint", f"the sandbox does not have the workspace {checkpoint.workspace}")
+            return {target: checkpoint}
+        for kept in await self.checkpoints(target, timeout):
+            if kept.number == checkpoint:
+                return {target: kept}
+        raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {checkpoint!r}")
