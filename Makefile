@@ -258,7 +258,7 @@ e2e: $(TOOLS)/gotestsum kubernetes e2e-downloads e2e-build ## run the tests on r
 e2e-venv: wheel $(PYTHON_DEPS)/installed
 	@python3 -m venv --clear --without-pip bin/venv
 	@echo $(PYTHON_DEPS)/lib/python3*/site-packages >"$$(echo bin/venv/lib/python3*/site-packages)/dependencies.pth"
-	@bin/venv/bin/python -m pip install -q --no-index "$$(echo bin/python/*.whl)[async,jupyterhub]"
+	@bin/venv/bin/python -m pip install -q --no-index "$$(echo bin/python/*.whl)[async,jupyterhub,sandboxes]"
 
 $(RUNTIMES):
 	@echo "building containerd and gVisor (once, about 5 minutes on two cores; cached in $@)"
@@ -345,7 +345,7 @@ docs: ## generate docs/reference/ from the code
 BENCH ?= All
 bench: $(if $(filter Draw,$(BENCH)),,$(MINIO)/installed) ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
 ifeq ($(BENCH),All)
-	for part in Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Burst Node Holders; do $(MAKE) bench BENCH=$$part || exit; done
+	for part in Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Burst Node SDK Holders; do $(MAKE) bench BENCH=$$part || exit; done
 else ifeq ($(BENCH),Draw)
 	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
 else ifeq ($(BENCH),Node)
@@ -358,6 +358,8 @@ else ifneq ($(filter $(BENCH),Buckets Bridge),)
 	$(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m ./test/bench -args -docs "$(CURDIR)/docs"
 else ifeq ($(BENCH),Claims)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad/claims"
+else ifeq ($(BENCH),SDK)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestTheSDKsFirstCommand"
 else ifeq ($(BENCH),Holders)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
 else

@@ -1,40 +1,53 @@
-# Warm Pods that belong to no user yet. Mounts appear beneath /home.
+# Warm Pods that belong to no user yet, and already run sandboxd, the SDK's runtime. Mounts appear beneath /home.
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxTemplate
 metadata: {name: assistant, namespace: datalayer-runtimes}
 spec:
   podTemplate:
     metadata:
-      labels: {runtime-pools.datalayer.io/node-mount-gateway: "true"}
+      labels: {app: assistant, runtime-pools.datalayer.io/node-mount-gateway: "true"}
     spec:
-      terminationGracePeriodSeconds: 1   # sleep ignores SIGTERM; remove this for your application
       automountServiceAccountToken: false
       securityContext:
         runAsUser: 1000               # owns the mounts that are writable
         runAsGroup: 100
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        - name: wait-for-mounts       # the Pod joins the pool once its node can mount
+        - name: copy-sandboxd         # so that it runs in any image
+          image: sandboxd:v1.0.12
+          command: [cp, /usr/local/bin/sandboxd, /opt/node-mounts/]
+          volumeMounts:
+            - {name: programs, mountPath: /opt/node-mounts}
+        - name: wait-for-mounts       # derives this Pod's token, and waits until its node can mount
           image: ghcr.io/datalayer/node-mounts:0.1.0   # the chart's image
-          command: [node-mounts-sandbox, wait, --copy-to=/opt/node-mounts]
+          command: [node-mounts-sandbox, runtime, init, --token-key-file=/token/key, --pod-uid=$(POD_UID)]
+          env: [{name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer}
-            - {name: node-mounts-sandbox, mountPath: /opt/node-mounts}
+            - {name: programs, mountPath: /opt/node-mounts}
+            - {name: token-key, mountPath: /token}     # in no other container: it opens every sandbox
       containers:
         - name: sandbox
-          image: python:3.11
-          # Starts args once "agent" and "keys" are mounted: in $HOME, with the keys as environment variables.
-          command: [/opt/node-mounts/node-mounts-sandbox, exec, --volume=/home, --env-from=keys, agent, --]
-          args: [sleep, infinity]     # your application
-          env: [{name: HOME, value: /home/agent}]
-          workingDir: /               # the home does not exist yet
+          image: python:3.11          # yours; it needs /bin/sh
+          command: [/opt/node-mounts/node-mounts-sandbox, runtime, start, --volume=/home, --]
+          args: [/opt/node-mounts/sandboxd]
+          env: [{name: HOME, value: /home/agent}]      # the mount with the target "agent", if there is one
+          workingDir: /               # no mount exists yet
+          readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
+          livenessProbe: {httpGet: {path: /v1/health, port: 8080}, timeoutSeconds: 10, failureThreshold: 6}
+          securityContext:            # with NET_RAW, a sandbox could intercept its neighbors' tokens
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: node-mount-gateway, mountPath: /home, mountPropagation: HostToContainer}
-            - {name: node-mounts-sandbox, mountPath: /opt/node-mounts, readOnly: true}
+            - {name: programs, mountPath: /opt/node-mounts, readOnly: true}
+            - {name: state, mountPath: /run/node-mounts}
       volumes:
         - {name: node-mount-gateway, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
-        - {name: node-mounts-sandbox, emptyDir: {}}
+        - {name: programs, emptyDir: {}}
+        - {name: state, emptyDir: {}}
+        - {name: token-key, secret: {secretName: sandbox-token-key}}
 ---
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxWarmPool

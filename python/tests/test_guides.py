@@ -2,9 +2,7 @@
 
 import asyncio
 import re
-import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,8 +11,6 @@ import pytest
 import yaml
 from kubespawner import KubeSpawner
 from traitlets.config import Config
-
-from node_mounts import PatchSummary
 
 ROOT = Path(__file__).parents[2]
 
@@ -56,41 +52,5 @@ def test_an_existing_hub_keeps_its_home_directory_and_its_hook(tmp_path: Path) -
     assert list(values["hub"]["extraConfig"]) == ["groups", "zz-check"]
 
 
-@pytest.mark.parametrize(
-    "attempts", [["echo fixed >code", "echo other >code"], [r"printf '\377'; exit 1", "echo fixed >code"]]
-)
-def test_the_example_exports_the_fix(attempts: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A sandbox is a directory, and kubectl runs the script in it."""
-    (tmp_path / "kubectl").write_text('#!/bin/sh\ncd "$4"; for s; do :; done; API_KEY=k sh -ec "${s#*;}"\n')
-    (tmp_path / "kubectl").chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    notes = []
-    patched = []
-
-    def patch(_to: str, snapshot: str, user: str) -> PatchSummary:
-        patched.append(Path(snapshot, "code").read_text())
-        return PatchSummary(0, None)
-
-    def create_sandbox(*_: str) -> SimpleNamespace:
-        path = tempfile.mkdtemp(dir=tmp_path)
-        return SimpleNamespace(get_pod_name=lambda: path)
-
-    mounts = SimpleNamespace(
-        mount=lambda *_, user: None,
-        snapshot=lambda sandbox, target, **_: sandbox.get_pod_name(),
-        fork=lambda snapshot, into, user: shutil.copytree(snapshot, into.get_pod_name(), dirs_exist_ok=True),
-        save_workspace=lambda _, note, user: notes.append(note),
-        patch=patch,
-        diff=lambda snapshot, user: [],
-    )
-    example: dict[str, Any] = {"__name__": "example"}
-    exec((ROOT / "examples/coding-agent/main.py").read_text().replace("ls -d /home/*", "ls"), example)
-    example.update(
-        INSTALL="echo broken >code",
-        ATTEMPTS=attempts,
-        suspend_and_resume=lambda _: None,
-        run_tests=lambda sandbox: example["run"](sandbox, "cat code; grep -q fixed code", check=False),
-    )
-    example["main"](SimpleNamespace(create_sandbox=create_sandbox), mounts)
-    assert notes == ["install the dependencies", "add a failing test"]
-    assert patched == ["fixed\n"]
+def test_the_coding_agent_fits_on_one_screen() -> None:
+    assert len((ROOT / "examples/coding-agent/main.py").read_text().splitlines()) <= 60

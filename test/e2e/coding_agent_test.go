@@ -18,13 +18,16 @@ import (
 const codingAgentEnv = "NODE_MOUNTS_CODING_AGENT"
 
 // offlineStubs follow shellStubs, and replace the internet, which test nodes lack. A local server stands in for
-// github.com, so the chart has to allow and trust it. agent-sandbox's manifests come from its source. pip is real,
-// here and in the sandboxes, but installs from directories of wheels.
+// github.com, so the chart has to allow and trust it, and another for the model. agent-sandbox's manifests come from its
+// source. pip is real, but installs from a directory of wheels.
 const offlineStubs = `
-export PIP_NO_INDEX=1 PIP_FIND_LINKS=$` + codingAgentEnv + `/wheels
 git() {
-	mkdir node-mounts && cp -r "$REPOSITORY"/{charts,examples,python} node-mounts/
+	mkdir node-mounts && cp -r "$REPOSITORY"/{charts,docs,examples} node-mounts/
+	tar c -C "$REPOSITORY" --exclude='.*_cache' python | tar x -C node-mounts
 	sed -i "s,https://github.com/,https://$GIT_SERVER/," node-mounts/examples/coding-agent/*.*
+	for variable in GIT_SSL_NO_VERIFY=1 OPENAI_AGENTS_DISABLE_TRACING=1 OPENAI_BASE_URL=$MODEL_SERVER; do
+		sed -i "s|^      env:|&\n        - {name: ${variable%=*}, value: '${variable#*=}'}|" node-mounts/examples/coding-agent/service.yaml
+	done
 }
 helm() {
 	kubectl create configmap git-ca -n node-mounts-system --from-file=ca.crt="$GIT_SSL_CAINFO"
@@ -33,15 +36,28 @@ helm() {
 kubectl() { command kubectl "${@/#https:*sandbox-with-extensions.yaml/$AGENT_SANDBOX}"; }
 `
 
-// forkUnderAnotherTarget prints the library that a fork's virtualenv imports.
-const forkUnderAnotherTarget = `PYTHONPATH=examples/coding-agent .venv/bin/python - <<'END'
-from main import *
-with SandboxClient() as sandboxes, Client(policy="coding-agent", namespace=NAMESPACE) as mounts:
-    sandbox = sandboxes.create_sandbox("assistants", NAMESPACE)
-    mounts.mount(sandbox, Secret("keys", "ada-keys"), Workspace("app", "ada-app"), user="ada")
-    mounts.fork(mounts.snapshot(sandbox, "app", user="ada"), sandbox, target="try", user="ada")
-    print(run(sandbox, "cd /home/try/docs; ../.git/venv/bin/python -c 'import inflection; print(inflection.__file__)'").stdout)
+// forkUnderAnotherTarget prints the library that a fork's virtualenv imports. It runs outside the cluster.
+const forkUnderAnotherTarget = `
+"$` + venvEnv + `/bin/python" - <<'END'
+from node_mounts import Client, Workspace
+from node_mounts.sandboxes import SandboxClient
+options = {"policy": "coding-agent", "namespace": "datalayer-runtimes"}
+with SandboxClient(**options) as sandboxes, Client(**options) as mounts:
+    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[Workspace("app", "ada-app")])
+    mounts.fork(sandbox.checkpoint(), sandbox, target="try", user="ada")
+    print(sandbox.commands.run("../.git/venv/bin/python -c 'import inflection; print(inflection.__file__)'", cwd="/home/try/docs").stdout)
 END`
+
+// switchToGVisor makes the page's change for untrusted code, and starts again without the workspaces.
+const switchToGVisor = `
+kubectl apply -f - <<<'` + runtimeClass + `'
+kubectl -n datalayer-runtimes delete --cascade=foreground sandboxwarmpool assistants
+"$` + venvEnv + `/bin/python" -c 'import node_mounts; node_mounts.Client(namespace="datalayer-runtimes").delete_user("ada")'
+sed -i 's/^    spec:/&\n      runtimeClassName: gvisor/' examples/coding-agent/pool.yaml
+kubectl apply -f examples/coding-agent/pool.yaml
+kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants
+kubectl -n datalayer-runtimes get pods -l app=assistant -o jsonpath='{.items[*].spec.runtimeClassName}'
+`
 
 // TestCodingAgentGuideWorksAsPrinted pastes the page's commands in their order, on an empty cluster like that of kind.
 //
@@ -68,19 +84,21 @@ func TestCodingAgentGuideWorksWithABucket(t *testing.T) {
 // followCodingAgentGuide skips the block that contains otherStore, which is the alternative that the reader does not choose.
 func followCodingAgentGuide(t *testing.T, r reader, otherStore string) {
 	blocks := slices.DeleteFunc(codeBlocks(t, agentSandboxPage, "sh"), func(block string) bool { return strings.Contains(block, otherStore) })
-	last := len(blocks) - 1
-	install, example, suspend := blocks[:last-1], blocks[last-1], blocks[last]
+	install, examples := blocks[:len(blocks)-2], blocks[len(blocks)-2:]
 	t.Log(r.do(t, shellStubs+offlineStubs+strings.Join(install, "\n")))
 	r.dir = filepath.Join(r.dir, "node-mounts")
-	out := r.do(t, offlineStubs+example)
-	t.Log(out)
-	if shown := codeBlocks(t, agentSandboxPage, "text")[0]; !strings.HasSuffix(out, shown+"\n") {
-		t.Errorf("the page shows instead:\n%s", shown)
+	runExamples := func(t *testing.T) {
+		for i, shown := range codeBlocks(t, agentSandboxPage, "text") {
+			if out := r.do(t, examples[i]); !strings.HasSuffix(out, shown+"\n") {
+				t.Errorf("example %d prints:\n%s\nThe page shows instead:\n%s", i+1, out, shown)
+			}
+		}
 	}
+	runExamples(t)
 
 	t.Run("a second run prints what the README shows", func(t *testing.T) {
 		command, shown, _ := strings.Cut(codeBlocks(t, "README.md", "console")[0], "\n")
-		if out := r.do(t, "rm fix.patch; "+strings.TrimPrefix(command, "$ ")); out != shown+"\n" {
+		if out := r.do(t, strings.TrimPrefix(command, "$ ")); out != shown+"\n" {
 			t.Errorf("it prints:\n%s", out)
 		}
 	})
@@ -90,11 +108,16 @@ git apply --numstat --apply ../fix.patch; "$`+venvEnv+`/bin/python" -m pytest -q
 			`\A1\t1\tinflection/__init__.py\n4\t0\ttest_hero.py\n\.`)
 	})
 	t.Run("under another target, a virtualenv runs the original's code", func(t *testing.T) {
-		wantMatch(t, r.do(t, forkUnderAnotherTarget), "^/home/app/inflection/__init__.py$")
+		wantMatch(t, r.do(t, codeBlocks(t, sdkPage, "sh")[0]+forkUnderAnotherTarget), "^/home/app/inflection/__init__.py$")
+	})
+	t.Run("under gVisor", func(t *testing.T) {
+		wantMatch(t, r.do(t, switchToGVisor), "gvisor gvisor gvisor")
+		runExamples(t)
 	})
 	t.Run("without Python", func(t *testing.T) {
 		const ready = "\nkubectl wait -n " + runtimes + " --for=condition=Ready --timeout=5m sandboxclaim/ada mountbinding/ada\n"
-		r.do(t, "kubectl apply -f - <<END\n"+codeBlocks(t, agentSandboxPage, "yaml")[0]+"\nEND"+ready+suspend+ready)
+		commands := codeBlocks(t, claimsPage, "sh")
+		r.do(t, commands[0]+"\nkubectl apply -f - <<END\n"+codeBlocks(t, claimsPage, "yaml")[0]+"\nEND"+ready+commands[1]+ready)
 	})
 	t.Run("verify has no warning", func(t *testing.T) { r.wantNoWarning(t) })
 }
@@ -105,6 +128,7 @@ func newOfflineReader(t *testing.T, nodes ...*node.Node) reader {
 	for _, n := range nodes {
 		tag(t, n, importAgent(t, n), releasedImage)
 		must(t, n.Import(within(t, 5*time.Minute), assets+"/python.tar"))
+		importSandboxd(t, n)
 	}
 
 	root := t.TempDir()
@@ -120,6 +144,7 @@ func newOfflineReader(t *testing.T, nodes ...*node.Node) reader {
 	must(t, os.WriteFile(root+"/agent-sandbox.yaml", []byte(agentSandboxManifest(t)), 0o644))
 	return reader{dir: t.TempDir(), kubeconfig: nodes[0].Kubeconfig(), timeout: 30 * time.Minute, env: []string{
 		"GIT_SERVER=" + server.ListenAddr.String(), "GIT_SSL_CAINFO=" + root + "/ca.crt", "AGENT_SANDBOX=" + root + "/agent-sandbox.yaml",
+		"MODEL_SERVER=" + startScriptedModel(t), "OPENAI_API_KEY=" + modelKey,
 	}}
 }
 

@@ -61,9 +61,12 @@ func (w *world) agentSandbox(t *testing.T) {
 // guardClaims is the setting of examples/coding-agent/values.yaml for namespaces where users may create Pods.
 const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:serviceaccount:agent-sandbox-system:agent-sandbox-controller}`
 
-const agentSandboxPage = "docs/tasks/agent-sandbox.md"
+const (
+	agentSandboxPage = "docs/tasks/agent-sandbox.md"
+	claimsPage       = "docs/tasks/sandbox-claims.md"
+)
 
-// guideUser follows the agent-sandbox page under its own name and with its own runtime class.
+// guideUser follows claimsPage under its own name and with its own runtime class.
 type guideUser struct {
 	w           *world
 	name, class string
@@ -82,18 +85,18 @@ func (u guideUser) kubectl(t *testing.T, input string, args ...string) string {
 // block returns the page's pool or code block that contains text, adapted to the user. The pool is smaller, and has no Python.
 func (u guideUser) block(t *testing.T, text string) string {
 	t.Helper()
-	manifest, err := os.ReadFile("../../examples/coding-agent/pool.yaml")
+	manifest, err := os.ReadFile("../../docs/application-pool.yaml")
 	must(t, err)
 	pool := strings.NewReplacer("python:3.11", "busybox:1.37", "replicas: 3", "replicas: 2").Replace(string(manifest))
 	if u.class != "" {
 		pool = strings.Replace(pool, "    spec:\n", "    spec:\n      runtimeClassName: "+u.class+"\n", 1)
 	}
-	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, agentSandboxPage, "yaml"), codeBlocks(t, agentSandboxPage, "sh")) {
+	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, claimsPage, "yaml"), codeBlocks(t, agentSandboxPage, "sh")) {
 		if strings.Contains(block, text) {
 			return regexp.MustCompile(`\bada\b`).ReplaceAllString(strings.ReplaceAll(block, "name: assistant", "name: "+u.name+"-assistant"), u.name)
 		}
 	}
-	t.Fatalf("%s has no block with %q", agentSandboxPage, text)
+	t.Fatalf("%s has no block with %q", claimsPage, text)
 	return ""
 }
 
@@ -147,7 +150,7 @@ func (u guideUser) awaitOutput(t *testing.T, pod string, timeout time.Duration, 
 	})
 }
 
-// TestMountsFollowASandboxClaim uses the pool and the YAML of docs/tasks/agent-sandbox.md, with the controller of that project.
+// TestMountsFollowASandboxClaim uses the pool and the YAML of docs/tasks/sandbox-claims.md, with the controller of that project.
 // Its store is a bucket, and TestTwoNodes has the shared volume. Ada's home is a workspace, and Grace's a home folder.
 func TestMountsFollowASandboxClaim(t *testing.T) {
 	var disk string

@@ -1,0 +1,24 @@
+# A Pod in which to run the examples, in place of your service's Deployment.
+apiVersion: v1
+kind: Pod
+metadata: {name: service, namespace: datalayer-runtimes, labels: {app: coding-agent}}
+spec:
+  serviceAccountName: coding-agent
+  terminationGracePeriodSeconds: 1    # sleep ignores SIGTERM
+  containers:
+    - name: service
+      image: python:3.11
+      command: [sleep, infinity]
+      workingDir: /srv
+      env:
+        - {name: NODE_MOUNTS_TOKEN_KEY, valueFrom: {secretKeyRef: {name: sandbox-token-key, key: key}}}
+---
+# agent-sandbox's own NetworkPolicy admits only its router.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: coding-agent, namespace: datalayer-runtimes}
+spec:
+  podSelector: {matchLabels: {app: assistant}}
+  ingress:
+    - from: [{podSelector: {matchLabels: {app: coding-agent}}}]
+      ports: [{port: 8080}, {port: 9090}]

@@ -1,0 +1,22 @@
+import pytest
+from lab import OPTIONS, User, claims, kubectl
+from node_mounts.sandboxes import SandboxClient
+
+
+@pytest.fixture(autouse=True)
+def no_claim_is_left():
+    yield
+    left = claims()
+    kubectl("delete", "sandboxclaims", "--all")
+    assert left == []
+
+
+@pytest.fixture
+def sandboxes():
+    with SandboxClient(**OPTIONS) as client:
+        yield client
+
+
+@pytest.fixture
+def ada():
+    return User()

@@ -1,0 +1,59 @@
+"""What sdk_test.go provides: $KUBECONFIG is the service's, and kubectl() acts as the administrator."""
+
+import json
+import os
+import secrets
+import subprocess
+import time
+
+from k8s_agent_sandbox import SandboxdInClusterConnectionConfig
+from node_mounts import Secret, Workspace
+
+NAMESPACE = "datalayer-runtimes"
+POOL = os.environ["POOL"]
+# The tests run beside the node, and reach its Pods' addresses. The guide's test has a client in a Pod.
+CONNECTION = SandboxdInClusterConnectionConfig(mode="in-cluster-pod-ip")
+OPTIONS = {"connection_config": CONNECTION, "policy": "coding-agent", "namespace": NAMESPACE}
+KEYS = Secret("keys", "$(user)-keys")
+
+
+def kubectl(*args, input=None):
+    command = ["kubectl", "--kubeconfig", os.environ["ADMIN_KUBECONFIG"], "-n", NAMESPACE, *args]
+    return subprocess.run(command, input=input, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def get(*args):
+    return json.loads(kubectl("get", *args, "-o", "json"))
+
+
+def claims():
+    return get("sandboxclaims")["items"]
+
+
+def until(condition):
+    deadline = time.monotonic() + 180
+    while not condition():
+        assert time.monotonic() < deadline, "the condition did not come true"
+        time.sleep(0.2)
+
+
+def output(sandbox, command, **options):
+    result = sandbox.commands.run(command, **options)
+    assert result.exit_code == 0, result
+    return result.stdout.strip()
+
+
+class User:
+    """A new user, with a key."""
+
+    def __init__(self):
+        self.name = f"user-{secrets.token_hex(4)}"
+        self.key = f"{os.environ['USER_KEY']}-{self.name}"
+        self.app = Workspace("app", f"{self.name}-app", size="64Mi")
+        self.call = {"user": self.name, "mounts": [KEYS, self.app]}
+        self.set_keys(API_KEY=self.key)
+
+    def set_keys(self, **keys):
+        metadata = {"name": f"{self.name}-keys", "labels": {"mounts.datalayer.io/mountable": "true"}}
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys}
+        kubectl("apply", "--server-side", "-f", "-", input=json.dumps(secret))

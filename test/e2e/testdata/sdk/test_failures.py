@@ -1,0 +1,118 @@
+import asyncio
+import json
+
+import pytest
+from k8s_agent_sandbox import SandboxNotFoundError, SandboxWarmPoolNotFoundError
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
+from node_mounts import Client, Empty, InvalidArgumentError, NodeMountsError, WorkspaceWarning
+from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
+
+
+def interrupt(*_args, **_options):
+    raise KeyboardInterrupt
+
+
+def test_ctrl_c_releases_the_claim_while_it_waits_for_a_pod_or_a_mount(sandboxes, ada, monkeypatch):
+    with pytest.raises(KeyboardInterrupt):
+        SandboxClient(**OPTIONS, progress=interrupt).create_sandbox(POOL, **ada.call)
+    monkeypatch.setattr(sandboxes.k8s_helper, "wait_for_claim_ready", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        sandboxes.create_sandbox(POOL, **ada.call)
+    assert claims() == []
+
+
+def test_a_canceled_call_that_waits_for_a_workspace_leaves_its_holder_alone(sandboxes, ada):
+    holder = sandboxes.create_sandbox(POOL, **ada.call)
+
+    async def main():
+        def cancel(progress):
+            if progress.reason == "WorkspaceInUse" and not call.cancelling():
+                call.cancel()
+
+        async with AsyncSandboxClient(**OPTIONS, progress=cancel) as others:
+            call = asyncio.create_task(others.create_sandbox(POOL, user=ada.name, mounts=[ada.app]))
+            with pytest.raises(asyncio.CancelledError):
+                await call
+            assert await others.list_all_sandboxes() == [holder.claim_name]
+
+    asyncio.run(main())
+    assert output(holder, "pwd") == "/home/app"
+
+
+def test_an_expired_sandbox_is_saved(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, **ada.call)
+    before = sandbox.checkpoint()
+    output(sandbox, "echo unsaved >work")
+    expired = {"spec": {"lifecycle": {"shutdownTime": "2020-01-01T00:00:00Z"}}}
+    kubectl("patch", "sandboxclaim", sandbox.claim_name, "--type=merge", "-p", json.dumps(expired))
+    assert output(sandboxes.create_sandbox(POOL, **ada.call), "cat work") == "unsaved"
+    for call in (lambda: sandbox.commands.run("true"), lambda: sandbox.rewind(before)):
+        with pytest.raises(NodeMountsError, match="has expired or was deleted"):
+            call()
+    with pytest.raises(SandboxNotFoundError):
+        sandboxes.get_sandbox(sandbox.claim_name)
+    sandbox.terminate()  # it does not wait for the next sandbox
+
+
+def test_a_sandbox_follows_a_restart_and_an_eviction(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[KEYS, ada.app, Empty("scratch", size="16Mi")])
+    pod = sandbox.get_pod_name()
+    output(sandbox, "echo once >>work")
+    kubectl("exec", pod, "-c", "sandbox", "--", "kill", "1")
+    until(lambda: get("pod", pod)["status"]["containerStatuses"][0]["restartCount"])
+    assert sandbox.files.read("work") == b"once\n"
+    kubectl("delete", "pod", pod)
+    with pytest.warns(WorkspaceWarning, match="scratch: the Pod was replaced"):
+        assert output(sandbox, "echo twice >>work; echo $(cat work) $API_KEY", timeout=180) == f"once twice {ada.key}"
+
+
+def test_no_command_runs_without_its_workspace(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
+    sandbox.mount(KEYS)
+    assert output(sandbox, "touch work; echo $API_KEY") == ada.key
+    Client(policy="coding-agent", namespace=NAMESPACE).unmount(sandbox, "app", "keys")
+    for call in (lambda: sandbox.commands.run("true"), lambda: sandbox.files.write("lost", "")):
+        with pytest.raises(NodeMountsError, match="WorkdirNotMounted"):
+            call()
+    sandbox.mount(ada.app)
+    assert output(sandbox, "echo * $API_KEY") == "work"
+
+
+def test_an_old_sandbox_does_not_reach_a_later_claim_of_its_name(sandboxes, ada):
+    old = SandboxClient(**OPTIONS).create_sandbox(POOL, claim_name="session", **ada.call)
+    output(old, "touch work")
+    sandboxes.delete_sandbox("session")
+    assert "writer" not in get("workspace", ada.app.name)["status"]
+    new = sandboxes.create_sandbox(POOL, claim_name="session", **User().call)
+    for call in (lambda: old.commands.run("true"), lambda: old.mount(ada.app), old.fork):
+        with pytest.raises(NodeMountsError, match="NotFound"):
+            call()
+    old.terminate()
+    assert output(new, "ls") == ""
+    new.terminate()
+
+
+def test_forks_start_from_a_checkpoint_or_another_fork(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, **ada.call)
+    output(sandbox, "touch one")
+    first = sandbox.checkpoint()
+    output(sandbox, "touch two")
+    fork = sandbox.fork(first.number)
+    output(fork, "touch three")
+    assert output(fork.fork(), "echo * $API_KEY") == f"one three {ada.key}"
+    with pytest.raises(InvalidArgumentError, match="only a workspace has checkpoints"):
+        fork.rewind(first)
+    assert output(sandbox, "echo *") == "one two"
+
+
+def test_mistakes_have_their_reasons(sandboxes, ada):
+    for arguments in ({"mounts": ada.app}, {"mounts": [KEYS, KEYS]}, {"mounts": [KEYS], "workdir": "keys"}, {"user": ""}):
+        with pytest.raises(InvalidArgumentError):
+            sandboxes.create_sandbox(POOL, **arguments)
+    with pytest.raises(SandboxWarmPoolNotFoundError):
+        sandboxes.create_sandbox("absent", **ada.call)
+    bare = sandboxes.create_sandbox(POOL)
+    bare.files.write("file", "scratch")
+    assert output(bare, "touch ~/.settings; cat file") == "scratch"
+    with pytest.raises(NodeMountsError, match="TokenRefused"):
+        SandboxClient(**OPTIONS, token_key="another").get_sandbox(bare.claim_name).commands.run("true")
