@@ -85,8 +85,11 @@ func readSecret(dir string) (map[string]string, error) {
 	link := filepath.Join(dir, "..data")
 	for {
 		version, err := os.Readlink(link)
-		if err != nil {
+		if errors.Is(err, os.ErrNotExist) {
 			return nil, cmdline.WithHint(errNoSecret, "grant the target with the kind secret")
+		}
+		if err != nil {
+			return nil, err
 		}
 		keys, err := readFiles(filepath.Join(dir, version))
 		if current, _ := os.Readlink(link); current == version {

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -121,8 +122,7 @@ func newRuntimeStart(o *options) *cobra.Command {
 			if err != nil {
 				return cmdline.Usage(fmt.Errorf("read the token's digest: %w", err), "run `runtime init` in an init container, with the same --dir")
 			}
-			// sandboxd copies and moves files only beneath what its root is at its start, and any directory may follow.
-			if err := pointRoot(stateDir, "/"); err != nil {
+			if err := pointRoot(stateDir, initialRoot(stateDir, o.volume)); err != nil {
 				return cmdline.WithHint(err, "set --state-dir to the mountPath of a writable emptyDir")
 			}
 			err = setEnv(map[string]string{programVariable: filepath.Join(dir, binaryName), volumeVariable: o.volume, stateDirVariable: stateDir})
@@ -137,6 +137,19 @@ func newRuntimeStart(o *options) *cobra.Command {
 	cmd.Flags().StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that init has filled")
 	cmd.Flags().StringVar(&stateDir, "state-dir", "/run/node-mounts", "a writable `directory`")
 	return cmd
+}
+
+// initialRoot returns the root with which sandboxd starts. That must exist, and contain the workdir that follows, because
+// sandboxd copies and moves files only beneath it. After a restart, the SDK may repeat a request without another command.
+func initialRoot(stateDir, volume string) string {
+	previous, err := os.Readlink(filepath.Join(stateDir, rootLinkName))
+	if err != nil {
+		return "/" // no command has run, so no request is on its way
+	}
+	if err := unix.Access(previous+"/", unix.X_OK); err != nil {
+		return volume // it is read-only, so a write fails, and is not lost with the container
+	}
+	return previous
 }
 
 // pointRoot makes dir the root of sandboxd's files. Several processes may call it at once.

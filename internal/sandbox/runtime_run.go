@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
@@ -22,9 +23,6 @@ const (
 	maxVariable = 128 << 10
 )
 
-// errNotMounted starts the output if the command has not run, and may be sent again. The client matches its text.
-var errNotMounted = errors.New("the sandbox lacks its mounts")
-
 // runtimeCommand is one command of sandboxd.
 type runtimeCommand struct {
 	volume, stateDir string
@@ -32,6 +30,7 @@ type runtimeCommand struct {
 	workdir          string   // a target, or "" for a scratch directory
 	chdir            string
 	keep             []string
+	marker           string // shows the client that the command has not run, and may be sent again
 }
 
 func newRuntimeRun(o *options) *cobra.Command {
@@ -62,6 +61,7 @@ in the volume but not mounted, a scratch directory replaces it.`,
 	f := cmd.Flags()
 	f.StringVar(&c.workdir, "workdir", "", "the `target` that is the working directory; by default a scratch directory")
 	f.StringVar(&c.chdir, "chdir", "", "start in this `directory`, which may be relative to --workdir")
+	f.StringVar(&c.marker, "marker", "not started", "the `text` that starts the error if a target is not mounted")
 	f.StringArrayVar(&c.keep, "keep", nil, "a `variable` that no key replaces; repeatable")
 	return cmd
 }
@@ -70,7 +70,7 @@ in the volume but not mounted, a scratch directory replaces it.`,
 func (c runtimeCommand) run(script string) error {
 	status, err := c.checkMounts()
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w", c.marker, err)
 	}
 	dir := filepath.Join(c.volume, c.workdir)
 	if c.workdir == "" {
@@ -78,8 +78,14 @@ func (c runtimeCommand) run(script string) error {
 			return err
 		}
 	}
-	if err := pointRoot(c.stateDir, dir); err != nil || script == "" {
+	if err := makeSearchable(dir); err != nil {
 		return err
+	}
+	if err := pointRoot(c.stateDir, dir); err != nil {
+		return err
+	}
+	if script == "" {
+		return nil
 	}
 	variables, err := c.variables(status)
 	if err != nil {
@@ -99,14 +105,30 @@ func (c runtimeCommand) run(script string) error {
 func (c runtimeCommand) checkMounts() (statusfile.Status, error) {
 	status, err := statusfile.Read(c.volume)
 	if err != nil {
-		return status, fmt.Errorf("%w: %w", errNotMounted, err)
+		return status, fmt.Errorf("read the agent's status: %w", err)
 	}
 	for _, target := range slices.Concat(c.targets, []string{c.workdir}) {
 		if target != "" && !slices.Contains(status.Mounted, target) {
-			return status, fmt.Errorf("%w: %s is not mounted", errNotMounted, target)
+			return status, fmt.Errorf("%s is not mounted", target)
 		}
 	}
 	return status, nil
+}
+
+// makeSearchable undoes a `chmod -x .` that an earlier Pod has saved. sandboxd starts every command in its root, so no
+// command could do that, and the workspace would be of no use in any sandbox.
+func makeSearchable(dir string) error {
+	if err := unix.Access(dir, unix.X_OK); !errors.Is(err, unix.EACCES) {
+		return nil
+	}
+	info, err := os.Stat(dir)
+	if err == nil {
+		err = os.Chmod(dir, info.Mode()|0o100)
+	}
+	if err != nil {
+		return fmt.Errorf("enter the workdir: %w", err)
+	}
+	return nil
 }
 
 func (c runtimeCommand) scratchDir(name string) (string, error) {

@@ -38,11 +38,17 @@ func TestTheRuntimeStartsOnlyWithTheDigestOfItsPodsToken(t *testing.T) {
 	start().exits(2, "run `runtime init`")
 
 	initialize(key, podUID).exits(0, "")
-	must(t, os.Symlink("/unmounted", state+"/workdir"))                               // as after a restart of the container
 	const digest = "47dea0a754188f249c5e5444db1f30fc7ebceed9877478f4f9d9e114be7b3c37" // from Python's hmac and hashlib
 	start().exits(0, "--root-dir="+state+"/workdir --auth-token-sha256="+digest+" --own")
-	if _, err := os.Stat(state + "/workdir"); err != nil {
-		t.Errorf("sandboxd would not start: %v", err)
+
+	// A restart keeps the workdir, unless sandboxd could not start with it.
+	for before, want := range map[string]string{dir: dir, "/unmounted": volume} {
+		must(t, os.Remove(state+"/workdir"))
+		must(t, os.Symlink(before, state+"/workdir"))
+		start().exits(0, "")
+		if root, err := os.Readlink(state + "/workdir"); root != want {
+			t.Errorf("the root %s has become %q, %v", before, root, err)
+		}
 	}
 }
 
@@ -56,10 +62,10 @@ func TestACommandOfTheRuntimeGetsTheMountsAndTheKeysOfItsMoment(t *testing.T) {
 		return startProcess(t, volume, env, slices.Concat([]string{"runtime", "run"}, args)...)
 	}
 	const show = `echo "$PWD $HOME $KEY ${BINARY-unset} ${LARGE-unset} ${NODE_MOUNTS_COMMAND-unset}"; exit 7`
-	run(show, "--workdir=ada").exits(1, "error: the sandbox lacks its mounts")
+	run(show, "--workdir=ada", "--marker=7f").exits(1, "error: 7f: ")
 
 	s.mounts("other")
-	run(show, "--workdir=other", "keys").exits(1, "error: the sandbox lacks its mounts: keys is not mounted")
+	run(show, "--workdir=other", "keys").exits(1, "error: not started: keys is not mounted")
 	run(show).exits(7, state+"/work "+state+"/home own ")
 
 	secrets.Put(s.Pod, "keys", map[string][]byte{"KEY": []byte("secret"), "BINARY": {0}, "LARGE": []byte(strings.Repeat("x", 128<<10))})

@@ -12,7 +12,7 @@ import (
 // secretVersions has two values of grant.Mount.SecretVersion for one target.
 type secretVersions struct {
 	announced string
-	read      string // the files are at least this new, or will be once they are mounted
+	handled   string // the last one for which the Secret was read, or a mount was started
 }
 
 // recordSecretVersions must precede the jobs of new mounts, which may read a Secret just before it changes.
@@ -28,7 +28,7 @@ func (r *reconciler) recordSecretVersions(set grant.Set) {
 		versions, isKnown := r.state.secretVersions[m.Target]
 		versions.announced = m.SecretVersion
 		if !isKnown {
-			versions.read = m.SecretVersion
+			versions.handled = m.SecretVersion
 		}
 		next[m.Target] = versions
 	}
@@ -39,8 +39,8 @@ func (r *reconciler) recordSecretVersions(set grant.Set) {
 func (r *reconciler) updateSecrets(ctx context.Context) {
 	var outdated []*mountState
 	for _, m := range r.state.mounts.attached() {
-		if versions := r.state.secretVersions[m.target]; versions.read != versions.announced {
-			versions.read = versions.announced
+		if versions := r.state.secretVersions[m.target]; versions.handled != versions.announced {
+			versions.handled = versions.announced
 			r.state.secretVersions[m.target] = versions
 			outdated = append(outdated, m)
 		}

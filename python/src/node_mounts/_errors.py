@@ -142,7 +142,9 @@ _REMEDIES = _reasons.REMEDIES | {
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
     " unmount(), and mount it again.",
-    "WorkdirNotMounted": "Mount it again with mount(), or call terminate() and create another sandbox.",
+    "NotMounted": "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount().",
+    "WorkdirUnusable": "Check that the image has /bin/sh. If a command has broken the sandbox, call terminate() and"
+    " create_sandbox(), which keeps the workspaces.",
     "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the key with which the pool's Pods have started.",
     "RuntimeUnsupported": "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd.",
     "RuntimeUnreachable": "Check that the Pod runs, and that a NetworkPolicy lets this client reach its ports 8080 and"
@@ -152,9 +154,9 @@ _REMEDIES = _reasons.REMEDIES | {
 
 _API_REMEDIES = {
     "NameTaken": "Pass another name=, or call delete_snapshot() first.",
-    "Forbidden": "Check Client(policy=...). You need the role node-mounts-service and the verb delegate on that"
-    " policy, from a ClusterRoleBinding. Or omit user=, with node-mounts-user, the verb use, and get and exec on"
-    " your Pod.",
+    "Forbidden": "Check the namespace and Client(policy=...). You need the role node-mounts-service and the verb"
+    " delegate on that policy, from a ClusterRoleBinding. Or omit user=, with node-mounts-user, the verb use, and get"
+    " and exec on your Pod.",
     "NoConfiguration": "Set KUBECONFIG, run in a Pod with a service account, or pass Client(api_client=...).",
     "NotFound": 'Check the name and the namespace: pass Client(namespace=...), or "NAMESPACE/NAME".',
     "NotInstalled": "Check that this is the right cluster. It needs Node Mounts with controller.enabled, and"

@@ -33,6 +33,8 @@ from ._retained import Retained
 from ._scope import (
     OWNER_LABEL,
     Scope,
+    claim_scope,
+    find_access,
     find_scope,
     is_same_author,
     is_same_user,
@@ -79,8 +81,17 @@ class Operations:
 
     async def mount(self, into: Destination, mounts: Sequence[Mount], user: str | None) -> Result:
         check_mounts(mounts)
+        return await self._mount(await self._scope(into, user, "into"), mounts, may_have_bindings=True)
+
+    async def mount_into_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> Result:
+        """Is `mount` for a claim that the caller has just created, which saves six requests before the first write."""
+        scope = claim_scope(claim, await find_access(self.api, self.policy, user))
+        if "author" in scope.access:  # an author may name only one Pod
+            return await self.mount(scope.destination, mounts, user)
+        return await self._mount(scope, mounts, may_have_bindings=False)
+
+    async def _mount(self, scope: Scope, mounts: Sequence[Mount], *, may_have_bindings: bool) -> Result:
         targets = tuple(mount.target for mount in mounts)
-        scope = await self._scope(into, user, "into")
         self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
         for mount in mounts:
             # Its entry would stay, and take the workspace from whoever creates it later.
@@ -88,8 +99,9 @@ class Operations:
                 await self.workspaces.require(mount.name, scope.namespace, mount.target)
         while True:
             with self._races.suppressed():
-                own = await self._bindings(scope)
-                related = await self._related_with_workspaces(scope, mounts, own)
+                own = await self._bindings(scope) if may_have_bindings else []
+                related = await self._related_with_workspaces(scope, mounts, own) if may_have_bindings else []
+                may_have_bindings = True  # the next attempt follows another write
                 before = own + related
                 call, commits = await self._entries(scope, mounts, before)
                 written = [await self._set_templates(binding, mounts, call) for binding in related]

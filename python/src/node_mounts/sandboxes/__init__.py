@@ -1,7 +1,7 @@
 """The clients of k8s-agent-sandbox, with mounts. They need the extra `sandboxes`.
 
 _sync and _async subclass the SDK, and only pass the calls on. The rest is written once, as coroutines (see _api):
-_claims creates and finds sandboxes, _storage works on the mounts of one, and _runtime runs its commands.
+_claims creates and finds sandboxes, _session has the claim and the mounts of one, and _runtime runs its commands.
 """
 
 try:

@@ -15,7 +15,7 @@ from ..aio import AsyncClient
 from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
 from ._runtime import Environment, Runtime
 from ._sdk import default_connection
-from ._storage import Storage
+from ._session import Session
 
 
 class _Connector:
@@ -76,9 +76,9 @@ class AsyncSandbox(SdkSandbox):
             assert part is not None
             part.connector = connector
 
-    def _bind(self, claims: Claims, storage: Storage) -> None:
+    def _bind(self, claims: Claims, session: Session) -> None:
         self._claims = claims
-        self._storage = self._runtime.storage = storage
+        self._session = self._runtime.session = session
         self._runtime.token_key = claims.token_key
         self._is_bound = True
 
@@ -88,27 +88,27 @@ class AsyncSandbox(SdkSandbox):
 
     @property
     def changes_lost(self) -> Mapping[str, Loss]:
-        return self._storage.changes_lost
+        return self._session.changes_lost
 
     async def mount(self, *mounts: Mount, timeout: float = 120) -> None:
-        await self._storage.mount(mounts, timeout)
+        await self._session.mount(mounts, timeout)
 
     async def unmount(self, *targets: str, timeout: float = 120) -> None:
-        await self._storage.unmount(targets, timeout)
+        await self._session.unmount(targets, timeout)
 
     async def checkpoint(
         self, note: str | None = None, *, target: str | None = None, timeout: float = 600
     ) -> Checkpoint:
-        return await self._storage.checkpoint(note, target, timeout)
+        return await self._session.checkpoint(note, target, timeout)
 
     async def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
-        return await self._storage.checkpoints(target, timeout)
+        return await self._session.checkpoints(target, timeout)
 
     async def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
-        return await self._storage.rewind(checkpoint, target, timeout)
+        return await self._session.rewind(checkpoint, target, timeout)
 
     async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "AsyncSandbox":
-        forked: AsyncSandbox = await self._claims.fork(self._storage, checkpoint, timeout)
+        forked: AsyncSandbox = await self._claims.fork(self._session, checkpoint, timeout)
         return forked
 
     async def diff(
@@ -119,7 +119,7 @@ class AsyncSandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 600,
     ) -> Diff:
-        return await self._storage.diff(since, target, ignored, timeout)
+        return await self._session.diff(since, target, ignored, timeout)
 
     async def patch(
         self,
@@ -130,17 +130,17 @@ class AsyncSandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 1800,
     ) -> PatchSummary:
-        return await self._storage.patch(to, since, target, ignored, timeout)
+        return await self._session.patch(to, since, target, ignored, timeout)
 
     async def extend(self, seconds: int, *, timeout: float = 120) -> None:
-        await self._storage.extend(seconds, timeout)
+        await self._session.extend(seconds, timeout)
 
     async def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
-        if self._is_bound and self.claim_name and not await self._storage.delete_claim(timeout):
+        if self._is_bound and self.claim_name and not await self._session.delete_claim(timeout):
             self.claim_name = None  # the SDK deletes by name, which is now another claim's
         await super().terminate()
         if self._is_bound:
-            await self._storage.until_saved(timeout)
+            await self._session.until_saved(timeout)
 
 
 class AsyncSandboxClient(SdkClient[AsyncSandbox]):
@@ -207,8 +207,8 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
     async def list_all_sandboxes(self, namespace: str | None = None, label_selector: str | None = None) -> list[str]:
         return await super().list_all_sandboxes(namespace or self._claims.namespace, label_selector)
 
-    async def delete_sandbox(self, claim_name: str, namespace: str | None = None) -> None:
-        await self._claims.delete(claim_name, namespace)
+    async def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
+        await self._claims.delete(claim_name, namespace, user)
 
     async def close(self) -> None:
         await super().close()

@@ -21,7 +21,7 @@ from .._operations import Operations, check_mounts
 from .._types import Checkpoint, Json
 from ._request import REQUEST_LABEL, USER_LABEL, Request, digest
 from ._sdk import result_of
-from ._storage import Storage, bindings_of, has_ended
+from ._session import Session, bindings_of, has_ended
 
 # A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
 DEFAULT_LIFETIME = 8 * 3600
@@ -105,8 +105,8 @@ class Claims:
         for claim in await api.list(CLAIMS, request.namespace, f"{REQUEST_LABEL}={key}"):
             if has_ended(claim):
                 continue
-            # Whoever can create a claim can set its labels. Admission has checked the user of a MountBinding.
-            for binding in await Storage(self._call, claim, request.user).own_bindings(request.timeout):
+            # The creator of a claim chooses its labels. Admission has checked the user of a MountBinding.
+            for binding in await Session(self._call, claim, request.user).own_bindings(request.timeout):
                 if binding.object["spec"]["policy"] != self._policy or not binding.same_workspaces(request.entries()):
                     continue
                 if binding.condition["status"] == "True":
@@ -116,46 +116,53 @@ class Claims:
 
     async def _continue(self, claim: Json, request: Request, deadline: float) -> Any:
         """A failure releases nothing, because another caller may be using the sandbox."""
-        storage = Storage(self._call, claim, request.user)
-        await storage.extend(self._lifetime_of(request), deadline - time.monotonic())
-        await storage.mount(request.mounts, deadline - time.monotonic())
-        sandbox = await result_of(self._sdk.get_sandbox(storage.claim.name, request.namespace))
-        sandbox._bind(self, storage)
+        session = Session(self._call, claim, request.user)
+        # Nor may the call that has created it release it from now on, should that still be waiting.
+        unlabelled = {"uid": session.claim.uid, "labels": {CALL_LABEL: None}}
+        await self._call(request.timeout).api.update_metadata(CLAIMS, claim, unlabelled)
+        await session.extend(self._lifetime_of(request), deadline - time.monotonic())
+        await session.mount(request.mounts, deadline - time.monotonic())
+        await session.attach(request.timeout)
+        sandbox = await result_of(self._sdk.get_sandbox(session.claim.name, request.namespace))
+        sandbox._bind(self, session)
         return sandbox
 
     async def _create_new(self, request: Request, deadline: float) -> Any:
         if request.options.get("adopt_existing") and (name := request.options.get("claim_name")):
             with unless_not_found():  # before the SDK tracks another user's claim, and so may delete it
                 await self._open(name, request.namespace, request.user, request.timeout)
-        call = secrets.token_hex(8)
-        labels = (request.options.get("labels") or {}) | request.labels(self._policy) | {CALL_LABEL: call}
+        call_id = secrets.token_hex(8)
+        labels = (request.options.get("labels") or {}) | request.labels(self._policy) | {CALL_LABEL: call_id}
         options = request.options | {"labels": labels, "shutdown_after_seconds": self._lifetime_of(request)}
         sandbox = None
         try:
             timeout = math.ceil(request.timeout)
             sandbox = await result_of(self._sdk.create_sandbox(request.warmpool, request.namespace, timeout, **options))
-            claim = await self._call(request.timeout).api.get(CLAIMS, request.namespace, sandbox.claim_name)
-            _check_user(claim, [], request.user)
-            storage = Storage(self._call, claim, request.user)
-            if claim["metadata"].get("labels", {}).get(CALL_LABEL) != call:  # it was adopted
-                await storage.load(request.timeout)
+            api = self._call(request.timeout).api
+            claim = await api.get(CLAIMS, request.namespace, sandbox.claim_name)
+            is_adopted = claim["metadata"].get("labels", {}).get(CALL_LABEL) != call_id
+            if is_adopted:
+                _check_user(claim, await bindings_of(api, claim), request.user)
+            session = Session(self._call, claim, request.user)
             if request.mounts:
-                await storage.mount(request.mounts, deadline - time.monotonic())
+                await session.mount(request.mounts, deadline - time.monotonic(), is_new=not is_adopted)
+            if is_adopted:
+                await session.attach(request.timeout)
         except BaseException as error:
-            await self._release(request.namespace, call, sandbox, error)
+            await self._release(request.namespace, call_id, sandbox, error)
             raise
-        sandbox._bind(self, storage)
+        sandbox._bind(self, session)
         return sandbox
 
     def _lifetime_of(self, request: Request) -> int:
         lifetime = request.options.get("shutdown_after_seconds")
         return self._lifetime if lifetime is None else lifetime
 
-    async def _release(self, namespace: str, call: str, sandbox: Any, cause: BaseException) -> None:
-        """Deletes the claim that a call has created, if any. No command has run in it, so nothing is unsaved."""
+    async def _release(self, namespace: str, call_id: str, sandbox: Any, cause: BaseException) -> None:
+        """Deletes the claim that a call has created, unless another call has continued it."""
         api = self._call(RELEASE_TIMEOUT).api
         try:
-            for claim in await api.list(CLAIMS, namespace, f"{CALL_LABEL}={call}"):
+            for claim in await api.list(CLAIMS, namespace, f"{CALL_LABEL}={call_id}"):
                 await api.delete(CLAIMS, claim)
                 cause.add_note(f"The SandboxClaim {claim['metadata']['name']} was released.")
                 if sandbox is not None:
@@ -168,21 +175,21 @@ class Claims:
         namespace = namespace or self.namespace
         user = self._user if user is None else user
         try:
-            storage = await self._open(name, namespace, user, timeout, may_infer_user=True)
+            session = await self._open(name, namespace, user, timeout, may_infer_user=True)
         except NodeMountsError as error:
             if error.reason == "NotFound":  # the SDK's adapters then create another one
                 raise SandboxNotFoundError(error.message) from error
             raise
-        await storage.load(timeout)
-        if self._mounts and not storage.entries:  # its creator has died before it could mount
-            await storage.mount(self._mounts, timeout)
+        await session.attach(timeout)
+        if self._mounts and not session.entries:  # its creator has died before it could mount
+            await session.mount(self._mounts, timeout)
         sandbox = await result_of(self._sdk.get_sandbox(name, namespace, timeout, **options))
-        sandbox._bind(self, storage)
+        sandbox._bind(self, session)
         return sandbox
 
     async def _open(
         self, name: str, namespace: str, user: str | None, timeout: float, *, may_infer_user: bool = False
-    ) -> Storage:
+    ) -> Session:
         """Raises PolicyDenied if the claim is another user's."""
         api = self._call(timeout).api
         claim = await api.get(CLAIMS, namespace, name)
@@ -190,23 +197,29 @@ class Claims:
         if user is None and may_infer_user:
             user = min(_users_of(bindings), default=None)
         _check_user(claim, bindings, user)
-        return Storage(self._call, claim, user)
+        return Session(self._call, claim, user)
 
-    async def delete(self, name: str, namespace: str | None) -> None:
+    async def delete(self, name: str, namespace: str | None, user: str | None) -> None:
         """The SDK's method terminates a sandbox that it tracks, but of any other it only deletes the claim."""
         namespace = namespace or self.namespace
+        if user is None and (namespace, name) not in await result_of(self._sdk.list_active_sandboxes()):
+            user = self._user
         try:
-            storage = None
+            session = None
             with unless_not_found():
-                storage = Storage(self._call, await self._call(END_TIMEOUT).api.get(CLAIMS, namespace, name), None)
-                await storage.delete_claim(END_TIMEOUT)
+                api = self._call(END_TIMEOUT).api
+                claim = await api.get(CLAIMS, namespace, name)
+                if user is not None:
+                    _check_user(claim, await bindings_of(api, claim), user)
+                session = Session(self._call, claim, user)
+                await session.delete_claim(END_TIMEOUT)
             await result_of(self._sdk.delete_sandbox(name, namespace))
-            if storage:
-                await storage.until_saved(END_TIMEOUT)
+            if session:
+                await session.until_saved(END_TIMEOUT)
         except NodeMountsError as error:
             logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
 
-    async def fork(self, origin: Storage, checkpoint: Checkpoint | int | None, timeout: float) -> Any:
+    async def fork(self, origin: Session, checkpoint: Checkpoint | int | None, timeout: float) -> Any:
         spec = origin.claim_spec
         pod = spec.get("additionalPodMetadata", {})  # a NetworkPolicy may select its labels
         options = {
@@ -236,8 +249,11 @@ def _users_of(bindings: Sequence[Binding]) -> set[str]:
 
 def _check_user(claim: Json, bindings: Sequence[Binding], user: str | None) -> None:
     """The first user's processes may still run in a sandbox, and would get the keys and the files of a second."""
-    created_for = claim["metadata"].get("labels", {}).get(USER_LABEL)
-    if created_for not in (None, digest(user)) or _users_of(bindings) - {user}:
-        error = mount_error("PolicyDenied", f"the SandboxClaim {claim['metadata']['name']} belongs to another user")
-        error.remedy = "Pass its own user as user=, or create another sandbox."
+    owners = {digest(owner) for owner in _users_of(bindings)}
+    if created_for := claim["metadata"].get("labels", {}).get(USER_LABEL):
+        owners.add(created_for)
+    # A claim without an owner comes from another client, which may have given it to any user.
+    if (owners or {digest(None)}) != {digest(user)}:
+        error = mount_error("PolicyDenied", f"the SandboxClaim {claim['metadata']['name']} is not this user's")
+        error.remedy = "Pass the user for whom it was created as user=, or create another sandbox."
         raise error

@@ -68,4 +68,7 @@ class Request:
         entries = {target: without_template(entry) for target, entry in self.entries().items()}
         options = {name: value for name, value in self.options.items() if value and name != "shutdown_after_seconds"}
         identity = [policy, self.namespace, self.warmpool, self.user, entries, workdir, options]
-        return {USER_LABEL: digest(self.user), WORKDIR_LABEL: digest(workdir), REQUEST_LABEL: digest(identity)}
+        labels = {USER_LABEL: digest(self.user), REQUEST_LABEL: digest(identity)}
+        if workdir:
+            labels[WORKDIR_LABEL] = digest(workdir)
+        return labels

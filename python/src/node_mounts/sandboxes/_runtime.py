@@ -2,6 +2,7 @@
 
 import hashlib
 import hmac
+import secrets
 import shlex
 import threading
 import time
@@ -15,19 +16,16 @@ from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL
-from .._errors import WorkspaceWarning, mount_error, timeout_error
+from .._errors import WorkspaceWarning, api_error, mount_error, timeout_error
 from .._workspaces import warn_of_problems
 from ._request import is_copy
 from ._sdk import result_of
-from ._storage import Storage
+from ._session import Session
 
 # A command travels in the environment, because quoting it could make it exceed the 128 KiB of an argument.
 COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
 # `runtime start` sets this to its own path.
 PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
-# The start of the output of `runtime run`, if it has not run the command because a mount is missing.
-NOT_MOUNTED = "error: the sandbox lacks its mounts"
-NO_RUNTIME = "error: node-mounts-sandbox has not started this sandboxd"
 # How long a call for files waits for a Pod or a mount that is on its way.
 PREPARE_TIMEOUT = 60
 
@@ -40,13 +38,17 @@ def token_of(key: str, pod_uid: str) -> str:
 
 
 class _NotStartedError(Exception):
-    """The command is known not to have run, so it can be sent again."""
+    """The command is known not to have run, so it can be sent again. `reason` applies if that never succeeds."""
+
+    def __init__(self, message: str, reason: str = "RuntimeUnreachable") -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 class Runtime:
     """The connection to a sandbox's current Pod. `new_connector` and `new_executor` are classes of the SDK."""
 
-    storage: Storage  # the client sets these two before it returns the sandbox
+    session: Session  # the client sets these two before it returns the sandbox
     token_key: str | None
 
     def __init__(self, sandbox: Any, new_connector: Callable[..., Any], new_executor: Callable[..., Any]) -> None:
@@ -70,17 +72,17 @@ class Runtime:
             except _NotStartedError as cause:
                 self._is_connected = False
                 await self._raise_if_futile(cause, deadline)
-            await self.storage.call(0).api.transport.sleep(RETRY_INTERVAL)
+            await self.session.sleep(RETRY_INTERVAL)
 
     async def prepare(self, timeout: float = PREPARE_TIMEOUT) -> None:
         """Makes the mounted working directory the root of sandboxd's files, which any command does."""
         result = await self.run("", timeout, None, None, None)
         if result.exit_code != 0:
-            raise mount_error("WorkdirNotMounted", result.stderr.strip())
+            raise mount_error("WorkdirUnusable", result.stderr.strip())
 
     async def start(self, command: str, timeout: float, env: Environment, cwd: str | None, **options: Any) -> Any:
         await self.prepare(timeout)
-        script, env = self._wrap(command, env, cwd)
+        script, env = self._wrap(command, env, cwd, "not started")
         return await result_of(self._executor().start(script, timeout, env=env, **options))
 
     def _check_usable(self) -> None:
@@ -95,53 +97,62 @@ class Runtime:
         if not self._is_connected:
             await self._connect(timeout)
         pod_uid = self._pod_uid
-        script, env = self._wrap(command, env, cwd)
+        marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
+        script, env = self._wrap(command, env, cwd, marker)
         try:
             result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
         except (SandboxNotReadyError, SandboxPortForwardError) as error:
+            if "pods/portforward" in str(error):
+                remedy = "Give the account the right pods/portforward, or run the client in a Pod."
+                raise api_error("Forbidden", str(error), remedy) from error
             raise _NotStartedError(str(error)) from error
         except RuntimeError as error:
-            await self._explain(error, pod_uid, timeout)
+            await self._raise_if_known(error, pod_uid, timeout)
             raise
-        if result.exit_code != 0 and result.stderr.startswith(NOT_MOUNTED):
-            raise _NotStartedError(result.stderr.strip().removeprefix("error: "))
-        if result.exit_code != 0 and result.stderr.startswith(NO_RUNTIME):
-            raise mount_error("RuntimeUnsupported", NO_RUNTIME.removeprefix("error: "))
+        if result.stderr == f"{marker}\n":
+            raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
+        if refusal := result.stderr.partition(f"error: {marker}: ")[2]:
+            raise _NotStartedError(refusal.strip(), "NotMounted")
         return result
 
-    async def _explain(self, error: RuntimeError, pod_uid: str | None, timeout: float) -> None:
-        """Raises a better error than the SDK's, if there is one."""
+    async def _raise_if_known(self, error: RuntimeError, pod_uid: str | None, timeout: float) -> None:
+        """Raises _NotStartedError, or an error with a reason, in place of the SDK's."""
         self._is_connected = False
         if not isinstance(cause := error.__cause__, grpc.RpcError):
             return
         code, details = cause.code(), cause.details() or ""
         if code == grpc.StatusCode.UNAUTHENTICATED:
-            if await self.storage.find_pod_uid(timeout) == pod_uid:
+            if await self.session.find_pod_uid(timeout) == pod_uid:
                 raise mount_error("TokenRefused", "sandboxd refuses the client's token") from error
             raise _NotStartedError("the Pod is being replaced") from error
+        if code == grpc.StatusCode.PERMISSION_DENIED:
+            raise mount_error("WorkdirUnusable", f"sandboxd cannot start a shell in the workdir: {details}") from error
         lacks_workdir = code == grpc.StatusCode.NOT_FOUND
         # gRPC has the same code for a connection that breaks while the command runs.
         never_connected = code == grpc.StatusCode.UNAVAILABLE and details.startswith("failed to connect")
-        if lacks_workdir or never_connected:
+        if lacks_workdir:  # as during a rewind
+            raise _NotStartedError(details, "WorkdirUnusable") from error
+        if never_connected:
             raise _NotStartedError(details) from error
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
-        bindings = await self.storage.load(deadline - time.monotonic())
+        bindings = await self.session.load(deadline - time.monotonic())
+        self.session.check_required()
         for binding in bindings:
             for status in binding.with_state("Failed"):
-                if not binding.is_in_place(status["target"]):
+                if status["target"] in self.session.required and not binding.is_in_place(status["target"]):
                     raise mount_error(status["reason"], status.get("message", ""), status["target"]) from cause
         if time.monotonic() < deadline:
             return
         for binding in bindings:
             for status in binding.with_state("Pending"):
                 raise timeout_error(status["reason"], status.get("message", str(cause)), status["target"]) from cause
-        raise timeout_error("RuntimeUnreachable", str(cause)) from cause
+        raise timeout_error(cause.reason, str(cause)) from cause
 
     async def _connect(self, timeout: float) -> None:
         """Gives the connector the token of the claim's Pod, which is another one after an eviction or a resume."""
-        pod_uid = await self.storage.find_pod_uid(timeout)
+        pod_uid = await self.session.find_pod_uid(timeout)
         if pod_uid is None:
             raise _NotStartedError("the sandbox has no Pod")
         with self._lock:
@@ -172,9 +183,9 @@ class Runtime:
         )
 
     async def _warn_of_losses(self, timeout: float) -> None:
-        for binding in await self.storage.load(timeout):
+        for binding in await self.session.load(timeout):
             warn_of_problems(binding.object)
-        for target, entry in self.storage.entries.items():
+        for target, entry in self.session.entries.items():
             if is_copy(entry) and "workspace" not in entry:
                 problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
                 problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
@@ -183,10 +194,12 @@ class Runtime:
     def _executor(self) -> Any:
         return self._new_executor(self.connector, self._sandbox.tracer, self._sandbox.trace_service_name)
 
-    def _wrap(self, command: str, env: Environment, cwd: str | None) -> tuple[str, dict[str, str]]:
-        """Returns the script for sandboxd's shell, and its environment."""
+    def _wrap(self, command: str, env: Environment, cwd: str | None, marker: str) -> tuple[str, dict[str, str]]:
+        """Returns the script for sandboxd's shell, and its environment. It prints `marker` if it refuses to run."""
         env = env or {}
-        flags = [f"--workdir={self.storage.workdir() or ''}", f"--chdir={cwd or ''}", *(f"--keep={v}" for v in env)]
-        check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo "{NO_RUNTIME}" >&2; exit 1; }}'
-        run = f'exec "${PROGRAM_VARIABLE}" runtime run {shlex.join([*flags, *self.storage.entries])}'
+        arguments = [f"--marker={marker}", f"--workdir={self.session.workdir() or ''}", f"--chdir={cwd or ''}"]
+        arguments += [f"--keep={variable}" for variable in env]
+        arguments += sorted(self.session.required)
+        check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo {marker} >&2; exit 1; }}'
+        run = f'exec "${PROGRAM_VARIABLE}" runtime run {shlex.join(arguments)}'
         return f"{check}; {run}", env | {COMMAND_VARIABLE: command}

@@ -15,7 +15,7 @@ from .._workspaces import log_progress
 from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
 from ._runtime import Environment, Runtime
 from ._sdk import default_connection
-from ._storage import Storage
+from ._session import Session
 
 
 class _Connector:
@@ -80,9 +80,9 @@ class Sandbox(SdkSandbox):
             assert part is not None
             part.connector = connector
 
-    def _bind(self, claims: Claims, storage: Storage) -> None:
+    def _bind(self, claims: Claims, session: Session) -> None:
         self._claims = claims
-        self._storage = self._runtime.storage = storage
+        self._session = self._runtime.session = session
         self._runtime.token_key = claims.token_key
         self._is_bound = True
 
@@ -93,34 +93,34 @@ class Sandbox(SdkSandbox):
     @property
     def changes_lost(self) -> Mapping[str, Loss]:
         """The workspaces that were resumed without their last changes, by target."""
-        return self._storage.changes_lost
+        return self._session.changes_lost
 
     def mount(self, *mounts: Mount, timeout: float = 120) -> None:
         """Adds mounts, and waits. After a failure, repeat the corrected call, or unmount the target."""
-        run_blocking(self._storage.mount(mounts, timeout))
+        run_blocking(self._session.mount(mounts, timeout))
 
     def unmount(self, *targets: str, timeout: float = 120) -> None:
         """Unmounts any targets but the workdir, and waits."""
-        run_blocking(self._storage.unmount(targets, timeout))
+        run_blocking(self._session.unmount(targets, timeout))
 
     def checkpoint(self, note: str | None = None, *, target: str | None = None, timeout: float = 600) -> Checkpoint:
         """Saves a workspace now. See `Client.save_workspace`."""
-        return run_blocking(self._storage.checkpoint(note, target, timeout))
+        return run_blocking(self._session.checkpoint(note, target, timeout))
 
     def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
-        return run_blocking(self._storage.checkpoints(target, timeout))
+        return run_blocking(self._session.checkpoints(target, timeout))
 
     def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
         """Gives a workspace the content of a checkpoint. No process may be using it: see `Client.rewind`."""
-        return run_blocking(self._storage.rewind(checkpoint, target, timeout))
+        return run_blocking(self._session.rewind(checkpoint, target, timeout))
 
     def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "Sandbox":
         """Returns another sandbox of the same pool, user and mounts, with a private fork of each writable copy.
 
         Each starts from its present state, or a workspace from its `checkpoint`. The forks end with their Pod.
         """
-        forked: Sandbox = run_blocking(self._claims.fork(self._storage, checkpoint, timeout))
+        forked: Sandbox = run_blocking(self._claims.fork(self._session, checkpoint, timeout))
         return forked
 
     def diff(
@@ -132,7 +132,7 @@ class Sandbox(SdkSandbox):
         timeout: float = 600,
     ) -> Diff:
         """Lists the changes until now, `since` a checkpoint or else since the commit or image. See `Client.diff`."""
-        return run_blocking(self._storage.diff(since, target, ignored, timeout))
+        return run_blocking(self._session.diff(since, target, ignored, timeout))
 
     def patch(
         self,
@@ -144,19 +144,19 @@ class Sandbox(SdkSandbox):
         timeout: float = 1800,
     ) -> PatchSummary:
         """Writes the changes that `diff` lists as a patch for `git apply`. See `Client.patch`."""
-        return run_blocking(self._storage.patch(to, since, target, ignored, timeout))
+        return run_blocking(self._session.patch(to, since, target, ignored, timeout))
 
     def extend(self, seconds: int, *, timeout: float = 120) -> None:
         """Makes the sandbox last for at least so many seconds from now."""
-        run_blocking(self._storage.extend(seconds, timeout))
+        run_blocking(self._session.extend(seconds, timeout))
 
     def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
         """Deletes the claim, and waits for the final save of each workspace. Repeat the call to keep waiting."""
-        if self._is_bound and self.claim_name and not run_blocking(self._storage.delete_claim(timeout)):
+        if self._is_bound and self.claim_name and not run_blocking(self._session.delete_claim(timeout)):
             self.claim_name = None  # the SDK deletes by name, which is now another claim's
         super().terminate()
         if self._is_bound:
-            run_blocking(self._storage.until_saved(timeout))
+            run_blocking(self._session.until_saved(timeout))
 
 
 class SandboxClient(SdkClient[Sandbox]):
@@ -227,6 +227,6 @@ class SandboxClient(SdkClient[Sandbox]):
     def list_all_sandboxes(self, namespace: str | None = None, label_selector: str | None = None) -> list[str]:
         return super().list_all_sandboxes(namespace or self._claims.namespace, label_selector)
 
-    def delete_sandbox(self, claim_name: str, namespace: str | None = None) -> None:
-        """Is `Sandbox.terminate` by name. Like the SDK, it logs a failure, and raises none."""
-        run_blocking(self._claims.delete(claim_name, namespace))
+    def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
+        """Is `Sandbox.terminate` by name, with `user` as in get_sandbox. Like the SDK, it only logs a failure."""
+        run_blocking(self._claims.delete(claim_name, namespace, user))

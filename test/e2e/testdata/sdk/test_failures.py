@@ -1,6 +1,7 @@
 import asyncio
 import json
 
+import k8s_agent_sandbox
 import pytest
 from k8s_agent_sandbox import SandboxNotFoundError, SandboxWarmPoolNotFoundError
 from lab import KEYS, NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
@@ -66,16 +67,50 @@ def test_a_sandbox_follows_a_restart_and_an_eviction(sandboxes, ada):
         assert output(sandbox, "echo twice >>work; echo $(cat work) $API_KEY", timeout=180) == f"once twice {ada.key}"
 
 
-def test_no_command_runs_without_its_workspace(sandboxes, ada):
-    sandbox = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
-    sandbox.mount(KEYS)
+def test_no_command_runs_without_its_mounts(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, user=ada.name)
+    sandbox.mount(KEYS, Empty("agent", size="16Mi"), ada.app)
     assert output(sandbox, "touch work; echo $API_KEY") == ada.key
-    Client(policy="coding-agent", namespace=NAMESPACE).unmount(sandbox, "app", "keys")
+    Client(policy="coding-agent", namespace=NAMESPACE).unmount(sandbox, "app", "agent")
     for call in (lambda: sandbox.commands.run("true"), lambda: sandbox.files.write("lost", "")):
-        with pytest.raises(NodeMountsError, match="WorkdirNotMounted"):
+        with pytest.raises(NodeMountsError, match="NotMounted"):
             call()
     sandbox.mount(ada.app)
-    assert output(sandbox, "echo * $API_KEY") == "work"
+    with pytest.raises(NodeMountsError, match="NotMounted: agent"):
+        sandbox.commands.run("touch without-home")
+    sandbox.unmount("agent")
+    assert output(sandbox, "echo * $API_KEY") == f"work {ada.key}"
+
+
+def test_the_next_sandbox_can_enter_a_workdir_that_a_command_has_locked(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, **ada.call)
+    output(sandbox, "touch work; chmod 600 .")
+    with pytest.raises(NodeMountsError, match="WorkdirUnusable"):
+        sandbox.commands.run("true")
+    sandbox.terminate()
+    sandbox = sandboxes.create_sandbox(POOL, **ada.call)
+    assert output(sandbox, "ls") == output(sandbox, "ls") == "work"
+
+
+def test_no_user_gets_a_claim_whose_owner_is_unknown(sandboxes, ada):
+    with k8s_agent_sandbox.SandboxClient() as plain:
+        name = plain.create_sandbox(POOL, NAMESPACE).claim_name
+        with pytest.raises(NodeMountsError, match="PolicyDenied"):
+            sandboxes.get_sandbox(name, user=ada.name)
+        with pytest.raises(NodeMountsError, match="PolicyDenied"):
+            sandboxes.create_sandbox(POOL, claim_name=name, adopt_existing=True, **ada.call)
+
+
+def test_a_failing_call_does_not_release_what_another_has_continued(sandboxes, ada):
+    continued = []
+
+    def continue_and_interrupt(_progress):
+        continued.append(sandboxes.create_sandbox(POOL, **ada.call))
+        interrupt()
+
+    with pytest.raises(KeyboardInterrupt):
+        SandboxClient(**OPTIONS, progress=continue_and_interrupt).create_sandbox(POOL, **ada.call)
+    assert sandboxes.list_all_sandboxes() == [continued[0].claim_name]
 
 
 def test_an_old_sandbox_does_not_reach_a_later_claim_of_its_name(sandboxes, ada):

@@ -31,7 +31,9 @@ def test_commands_have_the_current_keys_and_files_do_not(sandboxes, ada):
     assert output(sandbox, "echo $PWD $API_KEY $(cat src/c)") == f"/home/app {ada.key} first call"
     assert output(sandbox, "echo $PWD $API_KEY", cwd="src", env={"API_KEY": "own"}) == "/home/app/src own"
     assert output(sandbox, "echo " + "'' " * 40_000 + "long") == "long"
-    assert sandbox.commands.run("exit 3").exit_code == 3
+    imitation = "echo ran >>log; $NODE_MOUNTS_SANDBOX runtime run absent"  # of a refusal, which would be sent again
+    assert sandbox.commands.run(imitation).exit_code == 1
+    assert output(sandbox, "cat log") == "ran"
     events = sandbox.commands.start("echo $API_KEY").events()
     assert b"".join(event.data for event in events if event.type == "stdout") == f"{ada.key}\n".encode()
     assert sandbox.health().status == "ok"
@@ -128,6 +130,7 @@ os.kill(os.getpid(), 9)"""
             others.get_sandbox(name)
         with pytest.raises(PolicyDeniedError):
             others.create_sandbox(POOL, claim_name=name, adopt_existing=True)
+        others.delete_sandbox(name)
     assert SandboxClient(**OPTIONS).get_sandbox(name).files.read("work") == b"unsaved\n"
     assert output(sandboxes.create_sandbox(POOL, **ada.call), "cat work") == "unsaved"
     [after] = claims()

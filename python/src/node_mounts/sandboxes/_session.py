@@ -1,4 +1,4 @@
-"""The mounts of one sandbox: what they are, their history, and their final save."""
+"""One sandbox as Kubernetes sees it: its claim, its mounts, their history, and their final save."""
 
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from .._api import CLAIMS, WORKSPACES, Api, unless_not_found
-from .._bindings import Binding
+from .._bindings import Binding, Entries
 from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
 from .._export import Export
 from .._forks import FOR_FORKS_SUFFIX, MAX_WAIT, SLACK
@@ -47,41 +47,56 @@ class _SameMount(Mount):
         return self.entry
 
 
-class Storage:
+class Session:
     """One user's mounts in one SandboxClaim, and not in a later one of the same name. Timeouts are in seconds."""
 
     def __init__(self, call: Callable[[float], Operations], claim: Json, user: str | None) -> None:
         metadata = claim["metadata"]
-        self.call = call
+        self._call = call
         self.claim = Claim(metadata["name"], metadata["namespace"], metadata["uid"])
         self.claim_spec: Json = claim["spec"]
         self.user = user
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
+        # The targets without which no command runs. Another client's unmount does not remove one.
+        self.required: frozenset[str] = frozenset()
+        self._workdir: str | None = None
+        self._workdir_digest: str | None = metadata.get("labels", {}).get(WORKDIR_LABEL)
         self.changes_lost: dict[str, Loss] = {}
         self._object = claim
         self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
 
     def workdir(self) -> str | None:
-        """Returns the target in which commands start, or None if no directory is mounted."""
-        entries = self.entries
-        recorded = self._object["metadata"].get("labels", {}).get(WORKDIR_LABEL)
-        if recorded in (None, digest(None)):
-            return default_workdir(entries)
-        for target in entries:
-            if digest(target) == recorded:
-                return target
-        # In any other directory, the work would not be saved where the caller expects it.
-        raise mount_error("WorkdirNotMounted", f"the working directory of {self.claim.name} is not mounted")
+        """Returns the target in which commands start, or None until a directory is mounted. It never changes again."""
+        if self._workdir is None and self._workdir_digest:
+            raise mount_error("NotMounted", f"the workdir of {self.claim.name} is not mounted")
+        return self._workdir
+
+    def _require(self, entries: Entries) -> None:
+        self.required = self.required.union(entries)
+        if not self._workdir_digest:
+            self._workdir = self._workdir or default_workdir(entries)
+        else:
+            self._workdir = next((target for target in self.required if digest(target) == self._workdir_digest), None)
+
+    def check_required(self) -> None:
+        """Follows a load."""
+        if missing := self.required - self.entries.keys():
+            raise mount_error("NotMounted", "another client has unmounted it", min(missing))
+
+    async def attach(self, timeout: float) -> None:
+        """Takes over the mounts of earlier calls, from any process."""
+        await self.load(timeout)
+        self._require(self.entries)
 
     async def own_bindings(self, timeout: float) -> list[Binding]:
-        call = self.call(timeout)
+        call = self._call(timeout)
         access = await find_access(call.api, call.policy, self.user)
         return [b for b in await bindings_of(call.api, self._object) if is_same_user(b.object["spec"], access)]
 
     async def load(self, timeout: float) -> list[Binding]:
         """Reads the mounts, which other clients can change too."""
-        await self._read_claim(self.call(timeout).api)
+        await self._read_claim(self._call(timeout).api)
         bindings = await self.own_bindings(timeout)
         self.entries = {target: entry for binding in bindings for target, entry in binding.entries.items()}
         for binding in bindings:
@@ -97,25 +112,36 @@ class Storage:
     async def find_pod_uid(self, timeout: float) -> str | None:
         """Returns None while the claim has no Pod."""
         with unless_not_found():
-            return str((await find_pod(self.call(timeout).api, self.claim))["uid"])
+            return str((await find_pod(self._call(timeout).api, self.claim))["uid"])
         return None
 
-    async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
-        _, _, losses, _ = await self.call(timeout).mount(self.claim, mounts, self.user)
-        self.entries = self.entries | {mount.target: mount.to_dict() for mount in mounts}
+    async def sleep(self, seconds: float) -> None:
+        await self._call(seconds).api.transport.sleep(seconds)
+
+    async def mount(self, mounts: Sequence[Mount], timeout: float, *, is_new: bool = False) -> None:
+        call = self._call(timeout)
+        if is_new:
+            _, _, losses, _ = await call.mount_into_new(self._object, mounts, self.user)
+        else:
+            _, _, losses, _ = await call.mount(self.claim, mounts, self.user)
+        added = {mount.target: mount.to_dict() for mount in mounts}
+        self.entries = self.entries | added
+        self._require(added)
         self.changes_lost = self.changes_lost | dict(losses)
 
     async def unmount(self, targets: Sequence[str], timeout: float) -> None:
-        if (workdir := self.workdir()) in targets:
-            raise invalid_argument("targets", "it is the working directory", workdir, "Call terminate() instead.")
-        await self.call(timeout).unmount(self.claim, targets, self.user)
+        if self._workdir in targets:
+            raise invalid_argument("targets", "it is the workdir", self._workdir, "Call terminate() instead.")
+        # Even if the call fails because a process holds the mount, commands must run, so that one can end it.
+        self.required = self.required.difference(targets)
+        await self._call(timeout).unmount(self.claim, targets, self.user)
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
 
     async def extend(self, seconds: int, timeout: float) -> None:
         """Makes the claim last for at least so long from now."""
         if type(seconds) is not int or seconds <= 0:
             raise invalid_argument("seconds", "the seconds must be a positive integer")
-        api = self.call(timeout).api
+        api = self._call(timeout).api
         desired = datetime.now(UTC) + timedelta(seconds=seconds)
         races = Races()
         while True:
@@ -129,7 +155,7 @@ class Storage:
 
     async def delete_claim(self, timeout: float) -> bool:
         """Notes what until_saved waits for, and deletes the claim. Returns False if a later one has its name."""
-        api = self.call(timeout).api
+        api = self._call(timeout).api
         for binding in await bindings_of(api, self._object):
             self._unsaved |= {status["name"]: status for status in binding.workspace_statuses if "writer" in status}
         # The MountBindings of a claim that has expired are gone, although its Pod may still be saving.
@@ -142,7 +168,7 @@ class Storage:
         return await api.delete(CLAIMS, self._object)
 
     async def until_saved(self, timeout: float) -> None:
-        workspaces = self.call(timeout).workspaces
+        workspaces = self._call(timeout).workspaces
         for name, status in list(self._unsaved.items()):
             await workspaces.until_released(name, self.claim.namespace, status)
             await workspaces.warn_of_loss(name, self.claim.namespace)
@@ -171,17 +197,17 @@ class Storage:
 
     async def checkpoint(self, note: str | None, target: str | None, timeout: float) -> Checkpoint:
         await self.load(timeout)
-        return await self.call(timeout).history.save(self._workspace_at(self._target_of(target)), note, self.user)
+        return await self._call(timeout).history.save(self._workspace_at(self._target_of(target)), note, self.user)
 
     async def checkpoints(self, target: str | None, timeout: float) -> list[Checkpoint]:
         await self.load(timeout)
         workspace = self._workspace_at(self._target_of(target))
-        return await self.call(timeout).export(None, workspace, self.user).checkpoints()
+        return await self._call(timeout).export(None, workspace, self.user).checkpoints()
 
     async def rewind(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> Rewound:
         await self.load(timeout)  # it fails once the sandbox has ended, when another one may have the workspace
         workspace = self._workspace_at(self._target_of(target, checkpoint))
-        return await self.call(timeout).history.rewind(workspace, checkpoint, self.user)
+        return await self._call(timeout).history.rewind(workspace, checkpoint, self.user)
 
     async def diff(self, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float) -> Diff:
         async with self._present_state(since, target, timeout) as export:
@@ -198,7 +224,7 @@ class Storage:
         self, since: Checkpoint | int | None, target: str | None, timeout: float
     ) -> AsyncIterator[Export]:
         """Stores a copy as it is now, because only the store can be read."""
-        call = self.call(timeout)
+        call = self._call(timeout)
         await self.load(timeout)
         target = self._target_of(target, since)
         if target in self._workspaces() or since is not None:
@@ -214,16 +240,17 @@ class Storage:
         name = object_name(self.claim.name, secrets.token_hex(5) + FOR_FORKS_SUFFIX)
         ttl = timedelta(seconds=min(timeout, MAX_WAIT) + SLACK)
         try:
-            yield await self.call(timeout).snapshots.of_copy(self.claim, target, name, ttl, self.user)
+            yield await self._call(timeout).snapshots.of_copy(self.claim, target, name, ttl, self.user)
         finally:
             with suppress(NodeMountsError):  # with the timeout 0, it does not wait for the purge
-                await self.call(0).snapshots.delete(f"{self.claim.namespace}/{name}", retain=False)
+                await self._call(0).snapshots.delete(f"{self.claim.namespace}/{name}", retain=False)
 
     @asynccontextmanager
     async def forked_mounts(self, checkpoint: Checkpoint | int | None, timeout: float) -> AsyncIterator[list[Mount]]:
         """Returns the same mounts, with a fork in place of each writable copy. They can be mounted during the block."""
-        call = self.call(timeout)
+        call = self._call(timeout)
         await self.load(timeout)
+        self.check_required()
         chosen = {} if checkpoint is None else await self._resolve(checkpoint, timeout)
         mounts: list[Mount] = []
         async with AsyncExitStack() as snapshots:
