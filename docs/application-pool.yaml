@@ -1,7 +1,7 @@
 # Warm Pods that belong to no user yet. Mounts appear beneath /home.
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxTemplate
-metadata: {name: assistant, namespace: datalayer-runtimes}
+metadata: {name: application, namespace: datalayer-runtimes}
 spec:
   podTemplate:
     metadata:
@@ -38,8 +38,8 @@ spec:
 ---
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxWarmPool
-metadata: {name: assistants, namespace: datalayer-runtimes}
+metadata: {name: applications, namespace: datalayer-runtimes}
 spec:
   replicas: 3
-  sandboxTemplateRef: {name: assistant}
+  sandboxTemplateRef: {name: application}
   updateStrategy: {type: Recreate}    # Pods of an old template cannot be handed out

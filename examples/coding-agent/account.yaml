@@ -2,7 +2,7 @@
 # can neither create a Pod nor exec into one.
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: coding-agent, namespace: datalayer-runtimes}
+metadata: {name: coding-agent, namespace: coding-agent}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -15,13 +15,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {name: coding-agent, namespace: datalayer-runtimes}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: coding-agent}
-subjects: [{kind: ServiceAccount, name: coding-agent, namespace: datalayer-runtimes}]
+subjects: [{kind: ServiceAccount, name: coding-agent, namespace: coding-agent}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {name: coding-agent-mounts, namespace: datalayer-runtimes}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: node-mounts-service}
-subjects: [{kind: ServiceAccount, name: coding-agent, namespace: datalayer-runtimes}]
+subjects: [{kind: ServiceAccount, name: coding-agent, namespace: coding-agent}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -33,4 +33,4 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: delegate-coding-agent}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: delegate-coding-agent}
-subjects: [{kind: ServiceAccount, name: coding-agent, namespace: datalayer-runtimes}]
+subjects: [{kind: ServiceAccount, name: coding-agent, namespace: coding-agent}]

@@ -9,3 +9,9 @@ kind: Namespace
 metadata:
   name: datalayer-runtimes        # the sandboxes
   labels: {pod-security.kubernetes.io/enforce: baseline}
+---
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: coding-agent              # the service, so that no sandbox can run with its account
+  labels: {pod-security.kubernetes.io/enforce: baseline}

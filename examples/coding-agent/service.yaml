@@ -1,7 +1,7 @@
 # A Pod in which to run the examples, in place of your service's Deployment.
 apiVersion: v1
 kind: Pod
-metadata: {name: service, namespace: datalayer-runtimes, labels: {app: coding-agent}}
+metadata: {name: service, namespace: coding-agent}
 spec:
   serviceAccountName: coding-agent
   terminationGracePeriodSeconds: 1    # sleep ignores SIGTERM
@@ -20,5 +20,5 @@ metadata: {name: coding-agent, namespace: datalayer-runtimes}
 spec:
   podSelector: {matchLabels: {app: assistant}}
   ingress:
-    - from: [{podSelector: {matchLabels: {app: coding-agent}}}]
+    - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: coding-agent}}}]
       ports: [{port: 8080}, {port: 9090}]

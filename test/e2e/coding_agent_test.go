@@ -50,7 +50,7 @@ END`
 
 // switchToGVisor makes the page's change for untrusted code, and starts again without the workspaces.
 const switchToGVisor = `
-kubectl apply -f - <<<'` + runtimeClass + `'
+kubectl apply -f - <<<'{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: ` + gvisor + `}'
 kubectl -n datalayer-runtimes delete --cascade=foreground sandboxwarmpool assistants
 "$` + venvEnv + `/bin/python" -c 'import node_mounts; node_mounts.Client(namespace="datalayer-runtimes").delete_user("ada")'
 sed -i 's/^    spec:/&\n      runtimeClassName: gvisor/' examples/coding-agent/pool.yaml

@@ -76,7 +76,7 @@ func newClaimScenario(t *testing.T, title string, u guideUser, omit ...string) *
 	return s
 }
 
-func (s *claimScenario) pool() string { return s.user.name + "-assistants" }
+func (s *claimScenario) pool() string { return s.user.name + "-applications" }
 
 // turn claims a sandbox, and deletes it again.
 func (s *claimScenario) turn(t *testing.T) {

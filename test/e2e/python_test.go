@@ -36,7 +36,7 @@ func followPythonGuide(t *testing.T, w *world) {
 	service := r.saveKubeconfig(t, "assistants", "service")
 	examples := codeBlocks(t, pythonPage, "python")
 	for i, want := range []string{"installed\nagent\nkeys\n", "mounted work\n"} {
-		example := strings.ReplaceAll(examples[i], `create_sandbox("assistants"`, `create_sandbox("ada-assistants"`)
+		example := strings.ReplaceAll(examples[i], `create_sandbox("assistants"`, `create_sandbox("ada-applications"`)
 		if out, err := service.run(t, `"$`+venvEnv+`/bin/python" -`, example); err != nil || !strings.Contains(out, want) {
 			t.Fatalf("example %d: %v\n%s", i+1, err, out)
 		}

@@ -93,7 +93,7 @@ func (u guideUser) block(t *testing.T, text string) string {
 	}
 	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, claimsPage, "yaml"), codeBlocks(t, agentSandboxPage, "sh")) {
 		if strings.Contains(block, text) {
-			return regexp.MustCompile(`\bada\b`).ReplaceAllString(strings.ReplaceAll(block, "name: assistant", "name: "+u.name+"-assistant"), u.name)
+			return regexp.MustCompile(`\bada\b`).ReplaceAllString(strings.ReplaceAll(block, "name: application", "name: "+u.name+"-application"), u.name)
 		}
 	}
 	t.Fatalf("%s has no block with %q", claimsPage, text)
@@ -109,7 +109,7 @@ func withHomeFolder(manifests string) string {
 func (u guideUser) claim(t *testing.T, key, manifests string) *corev1.Pod {
 	t.Helper()
 	u.kubectl(t, u.block(t, "SandboxWarmPool"), "apply", "-f", "-")
-	u.kubectl(t, "", "wait", "--for=jsonpath={.status.readyReplicas}=2", "--timeout=120s", "sandboxwarmpool/"+u.name+"-assistants")
+	u.kubectl(t, "", "wait", "--for=jsonpath={.status.readyReplicas}=2", "--timeout=120s", "sandboxwarmpool/"+u.name+"-applications")
 	r := reader{dir: t.TempDir(), kubeconfig: u.w.Kubeconfig()}
 	if out, err := r.run(t, "API_KEY="+key+"\n"+u.block(t, "API_KEY="), ""); err != nil {
 		t.Fatalf("%v: %s", err, out)

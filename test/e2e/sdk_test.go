@@ -40,9 +40,10 @@ func newSDKWorld(t *testing.T) sdkWorld {
 	w.admin = reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig(), timeout: 30 * time.Minute, env: []string{
 		"NODE_MOUNTS_TOKEN_KEY=" + rand.Text() + rand.Text(), "USER_KEY=" + w.userKey, "PYTHONDONTWRITEBYTECODE=1", "ADMIN_KUBECONFIG=" + w.Kubeconfig(),
 	}}
-	w.admin.do(t, `kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY/examples/coding-agent/account.yaml"
+	w.admin.do(t, `kubectl create namespace coding-agent
+kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY/examples/coding-agent/account.yaml"
 kubectl -n datalayer-runtimes create secret generic sandbox-token-key --from-literal=key="$NODE_MOUNTS_TOKEN_KEY"`)
-	w.service = w.admin.saveKubeconfig(t, runtimes, "coding-agent")
+	w.service = w.admin.saveKubeconfig(t, "coding-agent", "coding-agent")
 	return w
 }
 

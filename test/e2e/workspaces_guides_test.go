@@ -115,10 +115,10 @@ func (w *world) createPool(t *testing.T, class string) guideUser {
 // claim mounts the workspace as the home of a warm sandbox, after the statements in before.
 func (s service) claim(t *testing.T, pool guideUser, before string) *corev1.Pod {
 	t.Helper()
-	pool.kubectl(t, "", "wait", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=120s", "sandboxwarmpool/"+pool.name+"-assistants")
+	pool.kubectl(t, "", "wait", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=120s", "sandboxwarmpool/"+pool.name+"-applications")
 	warm := pool.w.pods(t, runtimes, "", "spec.nodeName="+pool.name)
 	p := awaitHome(t, pool, strings.TrimSpace(s.python(t, before+fmt.Sprintf(`
-sandbox = sandboxes.create_sandbox("%s-assistants", namespace=namespace, claim_name=%[1]q)
+sandbox = sandboxes.create_sandbox("%s-applications", namespace=namespace, claim_name=%[1]q)
 mounts.mount(sandbox, home, user="ada")
 print(sandbox.get_pod_name())`, pool.name))))
 	if !slices.ContainsFunc(warm, func(other corev1.Pod) bool { return other.UID == p.UID }) {
