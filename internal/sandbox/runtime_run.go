@@ -47,7 +47,8 @@ in the volume but not mounted, a scratch directory replaces it.`,
 		// This replaces the check of --volume, which `runtime start` has made.
 		PersistentPreRunE: func(*cobra.Command, []string) error {
 			o.terminationLog = os.DevNull // the container continues
-			c.volume, c.stateDir = os.Getenv(volumeVariable), os.Getenv(stateDirVariable)
+			c.volume = os.Getenv(volumeVariable)
+			c.stateDir = os.Getenv(stateDirVariable)
 			if c.volume == "" || c.stateDir == "" {
 				return cmdline.Usage(errors.New("this is not a command of a sandboxd that `runtime start` has started"), "use exec")
 			}

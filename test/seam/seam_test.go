@@ -155,7 +155,7 @@ func repositories(t *testing.T) []crossing {
 			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "ro", AllowExec: true, Revision: commit},
 		},
 		{
-			grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: "ssh", Mode: grant.ReadOnly, Owner: "5:5", FileMode: 0o440, Request: "ada", Missing: "app"},
+			grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: "ssh", Mode: grant.ReadOnly, Owner: "5:5", FileMode: 0o440, Request: "ada", Missing: "app", SecretVersion: "7"},
 			"ssh",
 			plan.Identity{Kind: grant.KindSecret, Source: "keys", Mode: "ro", Secret: "keys", Owner: "5:5", FileMode: 0o440},
 		},
@@ -300,7 +300,7 @@ func TestEveryFieldOfAGrantIsInTheTableAndInTheIdentity(t *testing.T) {
 			t.Errorf("%s is the same in every case", field.Name)
 		}
 		_, known := identity.FieldByName(field.Name)
-		if apart := []string{"UID", "Target", "Request", "Missing", "SaveInterval", "Takeover", "MinRecord"}; !known && !slices.Contains(apart, field.Name) {
+		if apart := []string{"UID", "Target", "Request", "Missing", "SaveInterval", "Takeover", "MinRecord", "SecretVersion"}; !known && !slices.Contains(apart, field.Name) {
 			t.Errorf("%s is no part of what the agent goes by", field.Name)
 		}
 	}

@@ -39,7 +39,7 @@ type podState struct {
 	saves map[string]*saveJob
 	// entries are the entries of the last readable grant annotation. The status file is built from them.
 	entries []requestEntry
-	// secretVersions has each granted Secret, by target.
+	// secretVersions has those of the same entries, by target.
 	secretVersions map[string]secretVersions
 	// holderProblems is the last seen value of the annotation in which the controller reports why the
 	// Pod's holders cannot start.

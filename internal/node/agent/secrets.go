@@ -22,9 +22,6 @@ func (r *reconciler) recordSecretVersions(set grant.Set) {
 	}
 	next := map[string]secretVersions{}
 	for _, m := range set.Mounts {
-		if m.Kind != grant.KindSecret {
-			continue
-		}
 		versions, isKnown := r.state.secretVersions[m.Target]
 		versions.announced = m.SecretVersion
 		if !isKnown {
@@ -38,7 +35,7 @@ func (r *reconciler) recordSecretVersions(set grant.Set) {
 // updateSecrets probes the Secrets that have changed, which updates their files. If that fails, the next resync does.
 func (r *reconciler) updateSecrets(ctx context.Context) {
 	var outdated []*mountState
-	for _, m := range r.state.mounts.attached() {
+	for _, m := range r.attachedSecrets() {
 		if versions := r.state.secretVersions[m.target]; versions.handled != versions.announced {
 			versions.handled = versions.announced
 			r.state.secretVersions[m.target] = versions
@@ -48,12 +45,19 @@ func (r *reconciler) updateSecrets(ctx context.Context) {
 	r.probeMounts(ctx, outdated)
 }
 
-// mountedSecrets returns statusfile.Status.Secrets.
-func (r *reconciler) mountedSecrets() (targets []string) {
+func (r *reconciler) attachedSecrets() (mounts []*mountState) {
 	for _, m := range r.state.mounts.attached() {
-		if m.entry.Identity.Kind == grant.KindSecret {
-			targets = append(targets, m.target)
+		if r.mounter(m.entry.Identity).Traits().HasKeys {
+			mounts = append(mounts, m)
 		}
+	}
+	return mounts
+}
+
+// secretTargets returns statusfile.Status.Secrets.
+func (r *reconciler) secretTargets() (targets []string) {
+	for _, m := range r.attachedSecrets() {
+		targets = append(targets, m.target)
 	}
 	slices.Sort(targets)
 	return targets

@@ -35,7 +35,7 @@ func (r *reconciler) fileStatus() statusfile.Status {
 	maps.DeleteFunc(found, func(key string, _ problem) bool { return pending[key] != "" })
 	st := r.state.buildStatus("", found)
 	return statusfile.Status{
-		Mounted: st.Mounted, Secrets: r.mountedSecrets(), Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st),
+		Mounted: st.Mounted, Secrets: r.secretTargets(), Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st),
 		ChangesLost: r.losses(), Rewound: r.rewinds(), Unreserved: r.state.unreserved,
 	}
 }

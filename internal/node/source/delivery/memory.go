@@ -60,7 +60,9 @@ func (d *Memory) Retain(_ context.Context, podUID string, used Used) error {
 }
 
 // Traits implements Mounter.
-func (*Memory) Traits() Traits { return Traits{WaitingFor: "the Secret is being read", MapsIDs: true} }
+func (*Memory) Traits() Traits {
+	return Traits{WaitingFor: "the Secret is being read", MapsIDs: true, HasKeys: true}
+}
 
 // Status implements Mounter. Probe refills a dead mount, so that programs that watch the directory see the new files.
 func (*Memory) Status(Attachment) Status { return Status{Recovery: RecoverInPlace} }

@@ -73,6 +73,8 @@ type Traits struct {
 	Movable bool
 	// MapsIDs is true if Mount applies Grant.IDs itself. All other mounts are idmapped afterwards.
 	MapsIDs bool
+	// HasKeys is true if the files are the keys of a Secret, which Probe updates.
+	HasKeys bool
 }
 
 // RootFunc calls check with the root directory of a mount, under a timeout.
