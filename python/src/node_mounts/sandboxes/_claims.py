@@ -124,8 +124,7 @@ class Claims:
         await session.mount(request.mounts, deadline - time.monotonic())
         await session.attach(request.timeout)
         sandbox = await result_of(self._sdk.get_sandbox(session.claim.name, request.namespace))
-        sandbox._bind(self, session)
-        return sandbox
+        return await self._bind(sandbox, session)
 
     async def _create_new(self, request: Request, deadline: float) -> Any:
         if request.options.get("adopt_existing") and (name := request.options.get("claim_name")):
@@ -151,6 +150,13 @@ class Claims:
         except BaseException as error:
             await self._release(request.namespace, call_id, sandbox, error)
             raise
+        return await self._bind(sandbox, session)
+
+    async def _bind(self, sandbox: Any, session: Session) -> Any:
+        """The SDK reuses its object if a claim and its Sandbox have the same names, also for another user's claim."""
+        if sandbox._is_bound and sandbox._session.claim != session.claim:
+            await result_of(sandbox.close_connection())
+            sandbox = await result_of(self._sdk.get_sandbox(session.claim.name, session.claim.namespace))
         sandbox._bind(self, session)
         return sandbox
 
@@ -184,8 +190,7 @@ class Claims:
         if self._mounts and not session.entries:  # its creator has died before it could mount
             await session.mount(self._mounts, timeout)
         sandbox = await result_of(self._sdk.get_sandbox(name, namespace, timeout, **options))
-        sandbox._bind(self, session)
-        return sandbox
+        return await self._bind(sandbox, session)
 
     async def _open(
         self, name: str, namespace: str, user: str | None, timeout: float, *, may_infer_user: bool = False
@@ -202,8 +207,10 @@ class Claims:
     async def delete(self, name: str, namespace: str | None, user: str | None) -> None:
         """The SDK's method terminates a sandbox that it tracks, but of any other it only deletes the claim."""
         namespace = namespace or self.namespace
-        if user is None and (namespace, name) not in await result_of(self._sdk.list_active_sandboxes()):
-            user = self._user
+        if user is None and (namespace, name) in await result_of(self._sdk.list_active_sandboxes()):
+            await result_of(self._sdk.delete_sandbox(name, namespace))
+            return
+        user = self._user if user is None else user
         try:
             session = None
             with unless_not_found():

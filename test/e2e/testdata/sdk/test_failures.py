@@ -127,6 +127,22 @@ def test_an_old_sandbox_does_not_reach_a_later_claim_of_its_name(sandboxes, ada)
     new.terminate()
 
 
+def test_one_client_does_not_give_an_old_object_the_next_users_sandbox(sandboxes, ada):
+    """Without a warm Pod, a Sandbox has the name of its claim."""
+    pool = get("sandboxwarmpool", POOL)
+    cold = f"{POOL}-cold"
+    kubectl("apply", "-f", "-", input=json.dumps(pool | {"metadata": {"name": cold}, "spec": pool["spec"] | {"replicas": 0}}))
+    old = sandboxes.create_sandbox(cold, claim_name="session", **ada.call)
+    kubectl("delete", "sandboxclaim", "session", "--cascade=foreground")
+    grace = User()
+    new = sandboxes.create_sandbox(cold, claim_name="session", **grace.call)
+    assert new.sandbox_id == old.sandbox_id
+    assert not old.is_active
+    old.terminate()
+    assert output(new, "echo $API_KEY") == grace.key
+    new.terminate()
+
+
 def test_forks_start_from_a_checkpoint_or_another_fork(sandboxes, ada):
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
     output(sandbox, "touch one")
