@@ -110,6 +110,8 @@ git apply --numstat --apply ../fix.patch; "$`+venvEnv+`/bin/python" -m pytest -q
 	t.Run("under another target, a virtualenv runs the original's code", func(t *testing.T) {
 		wantMatch(t, r.do(t, codeBlocks(t, sdkPage, "sh")[0]+forkUnderAnotherTarget), "^/home/app/inflection/__init__.py$")
 	})
+	t.Run("verify has no warning", func(t *testing.T) { r.wantNoWarning(t) })
+	// This follows verify, because the test nodes keep gVisor's default cache, of which that warns.
 	t.Run("under gVisor", func(t *testing.T) {
 		wantMatch(t, r.do(t, switchToGVisor), "gvisor gvisor gvisor")
 		runExamples(t)
@@ -119,7 +121,6 @@ git apply --numstat --apply ../fix.patch; "$`+venvEnv+`/bin/python" -m pytest -q
 		commands := codeBlocks(t, claimsPage, "sh")
 		r.do(t, commands[0]+"\nkubectl apply -f - <<END\n"+codeBlocks(t, claimsPage, "yaml")[0]+"\nEND"+ready+commands[1]+ready)
 	})
-	t.Run("verify has no warning", func(t *testing.T) { r.wantNoWarning(t) })
 }
 
 // newOfflineReader provides what offlineStubs need in an empty cluster.
