@@ -97,3 +97,31 @@ func TestAFullVolumeIsNotTakenForTheNodesDisk(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestAnAbandonedCreateLeavesNoFile(t *testing.T) {
+	t.Parallel()
+	for _, returnsLate := range []bool{false, true} {
+		dir := t.TempDir()
+		s := storage.Local(dir)
+		var abandoned func() error
+		s.Do = func(_ context.Context, call func() error) error {
+			if abandoned != nil {
+				return call()
+			}
+			abandoned = call
+			if !returnsLate {
+				_ = call()
+			}
+			return context.Canceled
+		}
+		if _, err := s.Create(t.Context(), "file"); !errors.Is(err, context.Canceled) {
+			t.Fatalf("got %v", err)
+		}
+		if returnsLate {
+			_ = abandoned()
+		}
+		if left, err := os.ReadDir(dir); len(left) > 0 || err != nil {
+			t.Errorf("with returnsLate=%t, the directory has %v (%v)", returnsLate, left, err)
+		}
+	}
+}

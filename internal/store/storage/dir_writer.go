@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"sync/atomic"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -32,17 +33,30 @@ type dirWriter struct {
 
 // Create implements Storage.
 func (d Dir) Create(ctx context.Context, name string) (Writer, error) {
-	partial := name + "." + rand.Text()[:12] + PartialSuffix
-	file, err := inRoot(ctx, d, func(root *os.Root) (*os.File, error) {
+	w := &dirWriter{ctx: ctx, dir: d, name: name, partial: name + "." + rand.Text()[:12] + PartialSuffix}
+	// An abandoned call still opens the file, which would keep the volume busy. The call sets this once it has the file,
+	// and Create when it fails. The second of the two deletes the file.
+	var otherHasEnded atomic.Bool
+	err := d.change(ctx, func(root *os.Root) (err error) {
 		if err := makeParents(root, name); err != nil {
-			return nil, err
+			return err
 		}
-		return root.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_EXCL, fileMode)
+		w.file, err = root.OpenFile(w.partial, os.O_WRONLY|os.O_CREATE|os.O_EXCL, fileMode)
+		if err != nil {
+			return err
+		}
+		if otherHasEnded.Swap(true) {
+			return w.discard(root)
+		}
+		return nil
 	})
 	if err != nil {
+		if otherHasEnded.Swap(true) {
+			w.Abort()
+		}
 		return nil, err
 	}
-	return &dirWriter{ctx: ctx, dir: d, name: name, partial: partial, file: file}, nil
+	return w, nil
 }
 
 // Write starts the writeback of p at once, because writing and writeback take similar times and can overlap.
@@ -112,8 +126,10 @@ func (w *dirWriter) Abort() {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.ctx), cleanupTimeout)
 	defer cancel()
 	// After an error, whoever deletes leftovers removes the file, and its finalizer closes it.
-	_ = w.dir.change(ctx, func(root *os.Root) error {
-		w.file.Close()
-		return root.Remove(w.partial)
-	})
+	_ = w.dir.change(ctx, w.discard)
+}
+
+func (w *dirWriter) discard(root *os.Root) error {
+	w.file.Close()
+	return root.Remove(w.partial)
 }
