@@ -338,7 +338,7 @@ func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 			}
 		}
 	}
-	if want := reflect.TypeFor[plan.Identity]().NumField() + 7; len(seen) != want {
+	if want := reflect.TypeFor[plan.Identity]().NumField() + 8; len(seen) != want {
 		t.Errorf("the cases write %d different members, want %d: %v", len(seen), want, seen)
 	}
 }

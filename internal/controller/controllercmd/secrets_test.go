@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func newSecret(name, value string) *corev1.Secret {
@@ -67,6 +69,7 @@ func copyFollowsOriginal(c issuing) {
 	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	before := p.Annotations[names.Mounts]
+	firstVersion := `"secret_version":"` + original.ResourceVersion + `"`
 	if !strings.Contains(before, `"owner":"2000:2000"`) {
 		c.Errorf("the grant has no owner: %s", before)
 	}
@@ -84,12 +87,17 @@ func copyFollowsOriginal(c issuing) {
 	c.must(c.Delete(c.Context(), original))
 	c.waitForDeletion(s)
 	c.waitForWarning(p, "keys: the Secret keys-ada does not exist")
-	c.mountable("keys-ada", "three")
+	recreated := c.mountable("keys-ada", "three")
 	c.session(p, "keys", hasValue("three"))
 	c.waitForCondition(o, "Mounted", "")
-	if c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p)); p.Annotations[names.Mounts] != before {
-		c.Errorf("the grant has changed from %s to %s", before, p.Annotations[names.Mounts])
-	}
+	want := strings.Replace(before, firstVersion, `"secret_version":"`+recreated.ResourceVersion+`"`, 1)
+	await.Within(time.Minute).NoError(c, "a grant in which only the version has changed", func() error {
+		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
+		if got := p.Annotations[names.Mounts]; got != want {
+			return fmt.Errorf("it is %s, want %s", got, want)
+		}
+		return nil
+	})
 
 	c.must(c.Delete(c.Context(), o))
 	c.waitForDeletion(s)
