@@ -70,7 +70,7 @@ class World:
 
         async def expiring(call: Any, binding: Any, done: Any, *seconds: float) -> Any:
             binding = await watch(call, binding, lambda b: b.condition["reason"] == reason)
-            call._api.deadline = 0
+            call.api.deadline = 0
             return binding
 
         self.monkeypatch.setattr(_operations.Operations, "_watch", expiring)
