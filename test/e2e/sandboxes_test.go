@@ -91,7 +91,7 @@ func (u guideUser) block(t *testing.T, text string) string {
 	if u.class != "" {
 		pool = strings.Replace(pool, "    spec:\n", "    spec:\n      runtimeClassName: "+u.class+"\n", 1)
 	}
-	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, claimsPage, "yaml"), codeBlocks(t, agentSandboxPage, "sh")) {
+	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, claimsPage, "yaml"), codeBlocks(t, claimsPage, "sh"), codeBlocks(t, agentSandboxPage, "sh")) {
 		if strings.Contains(block, text) {
 			return regexp.MustCompile(`\bada\b`).ReplaceAllString(strings.ReplaceAll(block, "name: application", "name: "+u.name+"-application"), u.name)
 		}
