@@ -213,7 +213,20 @@ func (e *entry) mergesWith(parent string) string {
 }
 
 // ownerMap replaces one user and one group, and keeps all others. The zero value keeps all.
-type ownerMap struct{ from, to grant.Owner }
+type ownerMap struct {
+	from, to grant.Owner
+	// onlyTop leaves all entries as they are but the top directory, which is the mount's own.
+	onlyTop bool
+}
+
+// newOwnerMap returns the map that gives a tree to the owner of another mount.
+//
+// In an image, root owns the system, and the other IDs are those of its /etc/passwd. A user who got root's files would
+// own /etc/sudoers, and root needs nobody's files to use them. So nothing in it is given from or to root.
+func newOwnerMap(h Header, to grant.Owner) ownerMap {
+	involvesRoot := h.Owner.UID == 0 || to.UID == 0
+	return ownerMap{from: h.Owner, to: to, onlyTop: h.Base.Kind == grant.KindImage && involvesRoot}
+}
 
 func (m ownerMap) uid(id uint32) uint32 {
 	if id == uint32(m.from.UID) {
@@ -232,6 +245,9 @@ func (m ownerMap) gid(id uint32) uint32 {
 // apply translates the owners of e, and the IDs in its ACLs. It does nothing if e is nil.
 func (m ownerMap) apply(e *entry) {
 	if m.from == m.to || e == nil {
+		return
+	}
+	if m.onlyTop && e.key != "" {
 		return
 	}
 	e.uid = m.uid(e.uid)

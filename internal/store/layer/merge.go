@@ -74,7 +74,7 @@ func (l *layers) openSnapshot(ctx context.Context, key string) *stream {
 	if l.snapshot == nil {
 		return noEntries(nil)
 	}
-	ids := ownerMap{from: l.snapshot.header.Owner, to: l.upper.header.Owner}
+	ids := newOwnerMap(l.snapshot.header, l.upper.header.Owner)
 	return l.snapshot.linked(ctx, key, l.tables).intact().mapped(func(e *entry) (*entry, error) {
 		ids.apply(e)
 		return e, nil

@@ -17,7 +17,8 @@ import (
 
 // RestoreOptions configures [Restore]. Its functions may be nil.
 type RestoreOptions struct {
-	// Owner replaces the user and the group of the header, also in ACLs. Other IDs are kept.
+	// Owner replaces the user and the group of the header, also in ACLs. Other IDs are kept, and so is root
+	// in the changes to an image.
 	Owner grant.Owner
 	// SetID keeps the set-user-ID and set-group-ID bits of files. It is for a filesystem that is mounted with nosuid.
 	SetID bool
@@ -73,7 +74,7 @@ func (r *restorer) close() { unix.Close(r.staging) }
 
 // restore creates the entries of a tree with that header, which open returns.
 func (r *restorer) restore(ctx context.Context, h Header, open func(context.Context) *stream) error {
-	r.owner = ownerMap{from: h.Owner, to: r.Owner}
+	r.owner = newOwnerMap(h, r.Owner)
 	r.total = h.Bytes
 	entries := prefetch(ctx, open)
 	defer entries.close()

@@ -107,8 +107,8 @@ func compareTrees(ctx context.Context, t, other Tree, o RestoreOptions) (c treeC
 	if c.other, err = openTree(ctx, other); err != nil {
 		return c, err
 	}
-	c.owner = ownerMap{from: c.tree.header.Owner, to: o.Owner}
-	c.otherOwner = ownerMap{from: c.other.header.Owner, to: o.Owner}
+	c.owner = newOwnerMap(c.tree.header, o.Owner)
+	c.otherOwner = newOwnerMap(c.other.header, o.Owner)
 	return c, nil
 }
 

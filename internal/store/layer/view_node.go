@@ -47,7 +47,7 @@ func (v *View) describe(path string, level int, e *entry) *Node {
 	if level != changesLevel { // see RestoreOptions
 		e.mode &^= setID
 		e.xattrs = slices.Clone(e.xattrs)
-		ownerMap{from: v.trees[level].header.Owner, to: v.owner}.apply(e)
+		newOwnerMap(v.trees[level].header, v.owner).apply(e)
 	}
 	n := &Node{Path: path, Mode: fileMode(e.mode), Size: e.size, ModTime: e.modTime(), Target: e.target, view: v, entry: e, level: level}
 	n.isReadable = readable(e, v.owner)
