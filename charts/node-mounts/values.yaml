@@ -206,6 +206,14 @@ kinds:
     # Enable the kind `image`: the files of an OCI image. Requires the controller and a cluster with image volumes, and lets the controller create holder Pods in the served namespaces: see `holders`.
     # @schema boolean
     enabled: null
+    # Where a node may have containerd's `root` directory, without an absolute symlink in the path. The agent reads the `ENV` and `WORKDIR` of an image that is a Pod's root from the first one that has them.
+    # @schema [{type: string, pattern: '^/\S+$'}]
+    containerdDirs:
+      - /var/lib/containerd
+      - /var/lib/rancher/k3s/agent/containerd
+      - /var/lib/rancher/rke2/agent/containerd
+      - /var/lib/k0s/containerd
+      - /var/snap/microk8s/common/var/lib/containerd
 
 copyOnWrite:
   # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With the controller, and `store.url` or `sharedVolume`, this also enables Workspaces and MountSnapshots. Off, unless the profile enables it.

@@ -67,7 +67,7 @@ type Kinds struct {
 	NFS                   NFS    `json:"nfs"`
 	Secret                Switch `json:"secret"`
 	PersistentVolumeClaim Switch `json:"persistentVolumeClaim"`
-	Image                 Switch `json:"image"`
+	Image                 Image  `json:"image"`
 }
 
 // Git holds the settings of the kind git.
@@ -116,6 +116,13 @@ type NFS struct {
 
 	Servers []string        `json:"servers"`
 	Timeout metav1.Duration `json:"timeout"`
+}
+
+// Image holds the settings of the kind image.
+type Image struct {
+	Switch
+
+	ContainerdDirs []string `json:"containerdDirs"`
 }
 
 // CopyOnWrite holds the settings of the mode cow.
@@ -168,6 +175,10 @@ func Default() Config {
 			Bucket: Bucket{Program: "/usr/local/bin/node-mounts-s3", PathStyle: true, CacheSize: size("1Gi"), Memory: size("512Mi")},
 			Bridge: Bridge{SandboxOnlySize: size("5Gi")},
 			NFS:    NFS{Timeout: metav1.Duration{Duration: 30 * time.Second}},
+			Image: Image{ContainerdDirs: []string{
+				"/var/lib/containerd", "/var/lib/rancher/k3s/agent/containerd", "/var/lib/rancher/rke2/agent/containerd",
+				"/var/lib/k0s/containerd", "/var/snap/microk8s/common/var/lib/containerd",
+			}},
 		},
 		CopyOnWrite: CopyOnWrite{MaxPause: metav1.Duration{Duration: 10 * time.Second}},
 		Pods: Pods{
@@ -201,7 +212,7 @@ func (c Config) Enabled(kind grant.Kind) bool {
 		grant.KindNFS:    c.Kinds.NFS.Switch,
 		grant.KindSecret: c.Kinds.Secret,
 		grant.KindVolume: c.Kinds.PersistentVolumeClaim,
-		grant.KindImage:  c.Kinds.Image,
+		grant.KindImage:  c.Kinds.Image.Switch,
 		grant.KindEmpty:  c.CopyOnWrite.Switch,
 	}[kind].Enabled
 }

@@ -95,7 +95,12 @@ func (s settings) nfsConfig() (delivery.NFS, error) {
 // holderSettings returns the settings for holders, whether or not their kinds are enabled: the holders of an
 // earlier configuration must still be released.
 func (s settings) holderSettings() delivery.HolderSettings {
-	return delivery.HolderSettings{Root: filepath.Join(s.Agent.Root, "holders"), Processes: procs.New(procDir), HostMounts: hostMounts(procDir)}
+	holders := delivery.HolderSettings{Root: filepath.Join(s.Agent.Root, "holders"), Processes: procs.New(procDir), HostMounts: hostMounts(procDir)}
+	nodeRoot := filepath.Join(procDir, "1", "root") // with hostPID
+	for _, dir := range s.Kinds.Image.ContainerdDirs {
+		holders.ContentStores = append(holders.ContentStores, filepath.Join(nodeRoot, dir, "io.containerd.content.v1.content"))
+	}
+	return holders
 }
 
 // readCA returns the PEM certificates in a file, or nil if path is empty. group is the file's group of values.

@@ -1,7 +1,9 @@
 package agenttest
 
 import (
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"path"
@@ -17,7 +19,27 @@ import (
 
 // HolderSettings returns the settings that the node's agent has.
 func (n *Node) HolderSettings() delivery.HolderSettings {
-	return delivery.HolderSettings{Root: filepath.Join(n.Root, "holders"), Processes: enrolled{procs.New("/proc"), n.Node}}
+	return delivery.HolderSettings{
+		Root: filepath.Join(n.Root, "holders"), Processes: enrolled{procs.New("/proc"), n.Node}, ContentStores: []string{n.contentStore()},
+	}
+}
+
+func (n *Node) contentStore() string { return filepath.Join(n.Dir, "content") }
+
+// PutImage adds the manifest and the configuration of an image to the node's content store, and returns its digest.
+// settings is the JSON of its Env and WorkingDir.
+func (n *Node) PutImage(settings string) (digest string) {
+	n.T.Helper()
+	blobs := filepath.Join(n.contentStore(), "blobs", "sha256")
+	put := func(content string) string {
+		hex := fmt.Sprintf("%x", sha256.Sum256([]byte(content)))
+		if err := errors.Join(os.MkdirAll(blobs, 0o755), os.WriteFile(filepath.Join(blobs, hex), []byte(content), 0o644)); err != nil {
+			n.T.Fatal(err)
+		}
+		return "sha256:" + hex
+	}
+	config := put(`{"config": ` + settings + `}`)
+	return put(`{"config": {"digest": "` + config + `"}}`)
 }
 
 // Holders implements delivery.Pods. All holders are in one namespace.

@@ -12,9 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
+	"github.com/datalayer/node-mounts/internal/node/source/image"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -27,6 +29,8 @@ type Holder struct {
 	Defaults
 	Pods   Pods
 	Config anchor.Config
+	// ContentStores have the configurations of the node's images.
+	ContentStores image.ContentStores
 
 	anchors *anchor.Store // set by Load
 	host    Host          // set by Start
@@ -87,6 +91,9 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if digest := mount.Holder.Digest; digest != "" {
 		mount.Note = "image " + digest
 		mount.ContentID = grant.PinImage(g.Source(), digest)
+		if g.Target() == rootfs.Target {
+			mount.CopyHooks.InitLayer = d.initLayer(digest, g.Owner())
+		}
 	}
 	mount.Done = func(attached bool) {
 		if attached {

@@ -56,11 +56,12 @@ type Config struct {
 	Runners    map[grant.Kind]Runner
 }
 
-// HolderSettings are the fields of anchor.Config that Config lacks.
+// HolderSettings are the fields of Holder and anchor.Config that Config lacks.
 type HolderSettings struct {
-	Root       string
-	Processes  anchor.Processes
-	HostMounts func() ([]mnt.Mount, error)
+	Root          string
+	Processes     anchor.Processes
+	HostMounts    func() ([]mnt.Mount, error)
+	ContentStores []string
 }
 
 // ByDelivery has one Mounter for each delivery.
@@ -89,7 +90,7 @@ func NewMounters(c Config) Mounters {
 		grant.DeliveryMaterialize: git,
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
 		grant.DeliveryProcess:     process,
-		grant.DeliveryHolder: &Holder{Pods: c.Pods, Config: anchor.Config{
+		grant.DeliveryHolder: &Holder{Pods: c.Pods, ContentStores: c.Holders.ContentStores, Config: anchor.Config{
 			Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
 			Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
 		}},

@@ -213,7 +213,7 @@ func (c *Copy) replaceOverlay(ctx context.Context, lower lowerLayers) error {
 		return err
 	}
 	// The disk stays mounted: the old overlay may still be in use, and an image can have only one loop device.
-	if err := c.unmount(ctx, mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, baseDir); err != nil {
+	if err := c.unmount(ctx, overlayAnd(baseDir)...); err != nil {
 		return err
 	}
 	return c.mountAll(ctx, lower)

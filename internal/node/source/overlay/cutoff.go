@@ -124,7 +124,7 @@ func (c *Copy) completeCutOff(ctx context.Context) error {
 		return fmt.Errorf("fencing the copy's loop device: %w", err)
 	}
 	// The base stays, because a save reads it. The disk goes last, because it shows that these steps are still due.
-	if err := c.unmount(ctx, mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, diskDir); err != nil {
+	if err := c.unmount(ctx, overlayAnd(diskDir)...); err != nil {
 		return err
 	}
 	return c.mountDisk(context.WithoutCancel(ctx))

@@ -16,7 +16,8 @@
 //	disk.img    an ext4 image of the copy's size, allocated in full
 //	disk/       that image, mounted through a loop device; it holds upper/ and work/
 //	base/       a read-only bind mount of the base, or an empty directory
-//	merged/     the overlay of disk/upper, an optional snapshot, and base/
+//	init-layer/ what the base's source adds to it, if anything: see Hooks
+//	merged/     the overlay of disk/upper, an optional snapshot, init-layer/ and base/
 //	idmapped-*/ for a Pod with a user namespace, the mounts of those layers that the overlay uses. All others, and the
 //	            files, have the Pod's own IDs
 //

@@ -25,11 +25,13 @@ const (
 	indexDir          = "index"
 	diskDir           = "disk"
 	baseDir           = "base"
+	initLayerDir      = "init-layer"
 	mergedDir         = "merged"
 
-	idmappedDisk     = "idmapped-disk"
-	idmappedSnapshot = "idmapped-snapshot"
-	idmappedBase     = "idmapped-base"
+	idmappedDisk      = "idmapped-disk"
+	idmappedSnapshot  = "idmapped-snapshot"
+	idmappedInitLayer = "idmapped-init-layer"
+	idmappedBase      = "idmapped-base"
 )
 
 // The names in the root of a copy's image.
@@ -215,7 +217,12 @@ func (d directory) unmount(ctx context.Context, names ...string) error {
 }
 
 func (d directory) unmountAll(ctx context.Context) error {
-	return d.unmount(ctx, mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, baseDir, diskDir)
+	return d.unmount(ctx, overlayAnd(baseDir, diskDir)...)
+}
+
+// overlayAnd returns the names of the mounts that exist only for the overlay, itself first, followed by others.
+func overlayAnd(others ...string) []string {
+	return append([]string{mergedDir, idmappedDisk, idmappedSnapshot, idmappedInitLayer, idmappedBase}, others...)
 }
 
 // MakeReadOnly makes the copy's overlay read-only in every mount of it, if it is mounted. Afterwards the kernel

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -39,10 +40,33 @@ func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
 	if err := removeSpares(disk); err != nil {
 		return nil, err
 	}
-	if lower.ids.IsZero() {
-		return d.mountOverlay(disk, stack.Snapshot, stack.Base)
+	initLayer, err := d.createInitLayer(lower.base.InitLayer, stack.Base)
+	if err != nil {
+		return nil, fmt.Errorf("creating the init layer: %w", err)
 	}
-	return d.mountIDMappedOverlay(disk, stack, lower)
+	defer initLayer.Close()
+	if lower.ids.IsZero() {
+		return d.mountOverlay(disk, stack.Snapshot, initLayer, stack.Base)
+	}
+	return d.mountIDMappedOverlay(disk, stack, initLayer, lower)
+}
+
+// createInitLayer returns nil if fill is nil. It reuses no earlier layer, which a power cut may have left incomplete.
+func (d directory) createInitLayer(fill func(dir, base string) error, base *beneath.Dir) (*beneath.Dir, error) {
+	if fill == nil {
+		return nil, nil
+	}
+	dir := d.join(initLayerDir)
+	if err := os.RemoveAll(dir); err != nil {
+		return nil, err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return nil, err
+	}
+	if err := fill(dir, fdPath(base)); err != nil {
+		return nil, err
+	}
+	return beneath.OpenRoot(dir)
 }
 
 // prepareRoot checks the base, and sets the attributes of the overlay's root. It does the latter only before the first
@@ -89,7 +113,7 @@ func createSpares(disk *beneath.Dir) {
 }
 
 // mountIDMappedOverlay is mountOverlay for a Pod with a user namespace. An empty base is used as it is.
-func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack layer.Stack, lower lowerLayers) (mnt.Detached, error) {
+func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack layer.Stack, initLayer *beneath.Dir, lower lowerLayers) (mnt.Detached, error) {
 	mappedDisk, err := d.attachIDMapped(disk, lower.ids, idmappedDisk)
 	if err != nil {
 		return nil, err
@@ -103,6 +127,13 @@ func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack layer.Stack, lo
 		}
 		defer snapshot.Close()
 	}
+	if initLayer != nil {
+		initLayer, err = d.attachIDMapped(initLayer, lower.ids, idmappedInitLayer)
+		if err != nil {
+			return nil, err
+		}
+		defer initLayer.Close()
+	}
 	base := stack.Base
 	if lower.base.Detached != nil {
 		base, err = d.attachIDMapped(base, lower.ids, idmappedBase)
@@ -111,7 +142,7 @@ func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack layer.Stack, lo
 		}
 		defer base.Close()
 	}
-	return d.mountOverlay(mappedDisk, snapshot, base)
+	return d.mountOverlay(mappedDisk, snapshot, initLayer, base)
 }
 
 // attachIDMapped attaches an idmapped mount of a layer at name, and opens it. Before Linux 6.15, overlayfs accepts
@@ -131,15 +162,17 @@ func (d directory) attachIDMapped(dir *beneath.Dir, ids mnt.IDMap, name string) 
 	return clone.Root()
 }
 
-// mountOverlay returns a detached overlay. snapshot may be nil.
-func (d directory) mountOverlay(disk, snapshot, base *beneath.Dir) (mnt.Detached, error) {
+// mountOverlay returns a detached overlay. The lower layers are in order from the top, and those that are nil are left out.
+func (d directory) mountOverlay(disk *beneath.Dir, lower ...*beneath.Dir) (mnt.Detached, error) {
 	// Descriptors need no escaping, and keep the node's paths out of the tenant's mountinfo.
-	lowerdir := fdPath(base)
-	if snapshot != nil {
-		lowerdir = fdPath(snapshot) + ":" + lowerdir
+	var paths []string
+	for _, dir := range lower {
+		if dir != nil {
+			paths = append(paths, fdPath(dir))
+		}
 	}
 	return d.table.Mount(mnt.Filesystem{Type: "overlay", Source: "cow", Options: []mnt.Option{
-		{Key: "lowerdir", Value: lowerdir},
+		{Key: "lowerdir", Value: strings.Join(paths, ":")},
 		{Key: "upperdir", Value: fdPath(disk) + "/" + upperDir},
 		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
 		// Otherwise renaming a directory of the base fails with EXDEV.

@@ -161,10 +161,11 @@ func (c *Copy) discard(ctx context.Context) error {
 	c.copies.cfg.ReleaseLayers(c.name)
 	imageErr := c.newAllocation().Free(c.imageSize(), c.removeImage)
 	indexErr := os.RemoveAll(c.join(indexDir))
-	errs := []error{imageErr, indexErr}
+	initLayerErr := os.RemoveAll(c.join(initLayerDir))
+	errs := []error{imageErr, indexErr, initLayerErr}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
 	const itself = "."
-	for _, name := range []string{mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, baseDir, diskDir, snapshotSpoolFile, saveSpoolFile, stagedRecordFile, grantedFile, itself} {
+	for _, name := range overlayAnd(baseDir, diskDir, snapshotSpoolFile, saveSpoolFile, stagedRecordFile, grantedFile, itself) {
 		err := os.Remove(c.join(name))
 		errs = append(errs, ignoreMissing(err))
 	}

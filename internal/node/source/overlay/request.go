@@ -51,10 +51,13 @@ type Base struct {
 	Hooks
 }
 
-// Hooks adapt a copy to the content of its base. Either may be nil.
+// Hooks adapt a copy to the content of its base. Each may be nil.
 type Hooks struct {
 	// BeforeMount is called with the directories of the lower layers before each mount of the overlay.
 	BeforeMount func(layers ...string)
+	// InitLayer is called before each mount of the overlay, and fills the empty directory dir. That becomes the layer
+	// above the directory base. It is not one of the copy's changes, so nothing saves it.
+	InitLayer func(dir, base string) error
 	// Init is called with the root of a new copy that has no snapshot, and with its owner as the node sees it there.
 	Init func(dir string, owner grant.Owner) error
 }

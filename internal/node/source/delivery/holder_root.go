@@ -1,0 +1,32 @@
+package delivery
+
+import (
+	"errors"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/source/image"
+)
+
+// initLayer returns the overlay.Hooks.InitLayer for a copy of the image with this digest that is to be a Pod's root.
+func (d *Holder) initLayer(digest string, owner grant.Owner) func(dir, base string) error {
+	return func(dir, base string) error {
+		config, err := d.ContentStores.Config(digest)
+		if err != nil {
+			return explainImageConfig(err)
+		}
+		return image.InitLayer{Config: config, Owner: owner}.Write(dir, base)
+	}
+}
+
+// explainImageConfig refuses the root. Without the image's PATH, commands would silently run other programs.
+func explainImageConfig(err error) error {
+	if !errors.Is(err, image.ErrNotFound) {
+		return &Error{Code: grant.CodeMountFailed, Reason: "the image's ENV and WORKDIR cannot be read on this node: see the log of the node agent", Err: err}
+	}
+	return &Error{
+		Code: grant.CodePodUnsupported, MinBackoff: time.Minute, MaxBackoff: time.Hour, Err: err,
+		Reason: "a root needs the image's ENV and WORKDIR, which the agent reads from containerd, and has not found on this node: " +
+			"add containerd's root directory to the chart's kinds.image.containerdDirs",
+	}
+}

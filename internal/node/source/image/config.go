@@ -1,0 +1,121 @@
+// Package image prepares a container image for being a Pod's root filesystem (package rootfs): it reads the image's
+// configuration, and writes the init layer.
+package image
+
+import (
+	_ "crypto/sha256" // package digest supports only the algorithms that are linked
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+
+	"github.com/opencontainers/go-digest"
+	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
+)
+
+const (
+	// maxBlob limits a manifest or a configuration, in bytes. Registries accept no larger manifest.
+	maxBlob = 4 << 20
+	// maxBlobs limits how many of them are read for one image, whose author chooses how its indexes are nested.
+	maxBlobs = 16
+)
+
+// ErrNotFound means that no content store has a part of the image.
+var ErrNotFound = errors.New("no content store has it")
+
+// ContentStores are directories that have blobs/ALGORITHM/HEX, as containerd's content store and an OCI image layout
+// do. Each blob is checked against its digest, so a wrong directory can only fail to have it.
+type ContentStores []string
+
+// Config returns the configuration of the image whose manifest or index has this digest. Errors: ErrNotFound, those of
+// the disk, and others for an invalid image.
+func (s ContentStores) Config(imageDigest string) (rootfs.Config, error) {
+	configDigest, err := s.findConfig(digest.Digest(imageDigest))
+	if err != nil {
+		return rootfs.Config{}, err
+	}
+	var image struct {
+		Config rootfs.Config `json:"config"`
+	}
+	if err := s.decode(configDigest, &image); err != nil {
+		return rootfs.Config{}, fmt.Errorf("reading the configuration: %w", err)
+	}
+	return image.Config, nil
+}
+
+// findConfig follows indexes to the manifest that the container runtime has pulled. It pulls only that of the node's
+// platform, so of several variants of an architecture, the one that exists is the right one.
+func (s ContentStores) findConfig(top digest.Digest) (digest.Digest, error) {
+	candidates := []digest.Digest{top}
+	for read := 0; len(candidates) > 0 && read < maxBlobs; read++ {
+		// Docker's manifests and manifest lists have the same fields.
+		var manifestOrIndex struct {
+			Config    ocispec.Descriptor   `json:"config"`
+			Manifests []ocispec.Descriptor `json:"manifests"`
+		}
+		err := s.decode(candidates[0], &manifestOrIndex)
+		if err != nil && !errors.Is(err, ErrNotFound) {
+			return "", fmt.Errorf("reading the manifest: %w", err)
+		}
+		if manifestOrIndex.Config.Digest != "" {
+			return manifestOrIndex.Config.Digest, nil
+		}
+		candidates = append(forThisNode(manifestOrIndex.Manifests), candidates[1:]...)
+	}
+	return "", fmt.Errorf("reading the manifest for linux/%s: %w", runtime.GOARCH, ErrNotFound)
+}
+
+// forThisNode returns the manifests of this node's architecture, and then those that name no platform.
+func forThisNode(manifests []ocispec.Descriptor) []digest.Digest {
+	var matching, generic []digest.Digest
+	for _, m := range manifests {
+		switch {
+		case m.Platform == nil:
+			generic = append(generic, m.Digest)
+		case m.Platform.OS == "linux" && m.Platform.Architecture == runtime.GOARCH:
+			matching = append(matching, m.Digest)
+		}
+	}
+	return append(matching, generic...)
+}
+
+// decode reads a blob of JSON from the first store that has it.
+func (s ContentStores) decode(d digest.Digest, into any) error {
+	if err := d.Validate(); err != nil { // it becomes a part of a path
+		return fmt.Errorf("checking a digest: %w", err)
+	}
+	for _, store := range s {
+		blob, err := readBlob(filepath.Join(store, ocispec.ImageBlobsDir, d.Algorithm().String(), d.Encoded()))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		// The errors have no part of the blob: an image's author can name that of another, private image.
+		if d.Algorithm().FromBytes(blob) != d {
+			return fmt.Errorf("%s is damaged, or has more than %d bytes", d, maxBlob)
+		}
+		if json.Unmarshal(blob, into) != nil {
+			return fmt.Errorf("%s does not follow the OCI image specification", d)
+		}
+		return nil
+	}
+	return ErrNotFound
+}
+
+// readBlob returns at most maxBlob bytes.
+func readBlob(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return io.ReadAll(io.LimitReader(file, maxBlob))
+}
