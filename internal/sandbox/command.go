@@ -1,11 +1,12 @@
 // Package sandbox implements node-mounts-sandbox, which runs in the tenant's containers as their user.
-// Its only input is the status file that the agent keeps in the Pod's volume.
+// Its only input from the agent is in the Pod's volume: the status file, and the configuration of a root's image.
 //
 // Pods copy it into their own images, so it is a small static binary rather than a subcommand of the
 // 70 MB node-mounts.
 package sandbox
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -27,19 +28,22 @@ type options struct {
 }
 
 // Command returns the root command, for generating the reference documentation.
-func Command() *cobra.Command { return newRoot("", &options{}) }
+func Command() *cobra.Command { return newProgram("", &options{}) }
 
 // Main runs the command and returns its exit status. A successful exec does not return.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	var o options
-	err := cmdline.Run(newRoot(version, &o), args, stdout, stderr)
+	err := cmdline.Run(newProgram(version, &o), args, stdout, stderr)
+	if status, isOfChild := errors.AsType[exitStatus](err); isOfChild {
+		return int(status)
+	}
 	if err != nil {
 		o.writeTerminationLog(err)
 	}
 	return cmdline.ExitCode(err)
 }
 
-func newRoot(version string, o *options) *cobra.Command {
+func newProgram(version string, o *options) *cobra.Command {
 	root := cmdline.SetupRoot(&cobra.Command{
 		Use:   binaryName,
 		Short: "Start a Pod's application with its mounts in place",
@@ -48,7 +52,7 @@ func newRoot(version string, o *options) *cobra.Command {
 Its exit status is 1 if a mount has failed, 2 for a usage error and 4 after a timeout.
 The error is also the container's termination message, which kubectl describe pod shows.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cmdline.FlagError(cmd, fmt.Errorf("a command is required: wait, exec, link or runtime"))
+			return cmdline.FlagError(cmd, fmt.Errorf("a command is required: wait, exec, link, runtime or root"))
 		},
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.HasParent() || cmd.Name() == "help" {
@@ -60,7 +64,7 @@ The error is also the container's termination message, which kubectl describe po
 	f := root.PersistentFlags()
 	f.StringVar(&o.volume, "volume", grant.DefaultMountPath, "the container's mountPath of the gateway volume")
 	f.StringVar(&o.terminationLog, "termination-log", "/dev/termination-log", "the container's terminationMessagePath")
-	root.AddCommand(newWait(o), newExec(o), newLink(o), newRuntime(o))
+	root.AddCommand(newWait(o), newExec(o), newLink(o), newRuntime(o), newRootCommands(o))
 	return root
 }
 

@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 )
 
 func newExec(o *options) *cobra.Command {
@@ -27,7 +29,10 @@ func newExec(o *options) *cobra.Command {
 in a warm pool, whose Pods must be ready before their mounts are granted.
 
 If $HOME is in one of the targets, the command starts there. Set the container's
-workingDir to /, because a runtime cannot start in a directory that is not mounted yet.`,
+workingDir to /, because a runtime cannot start in a directory that is not mounted yet.
+
+In the root image, it also waits for the target rootfs. The command then gets the ENV
+and the WORKDIR of that mount's image.`,
 		Example: `  node-mounts-sandbox exec --volume=/home --env-from=keys jovyan -- jupyter lab`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			dash := cmd.ArgsLenAtDash()
@@ -35,7 +40,14 @@ workingDir to /, because a runtime cannot start in a directory that is not mount
 				return cmdline.FlagError(cmd, errors.New("a command is required after --"))
 			}
 			w := waiter{volume: o.volume, targets: slices.Concat(args[:dash], envFrom), timeout: timeout, log: cmd.ErrOrStderr()}
+			if isRootContainer() {
+				w.targets = append(w.targets, rootfs.Target)
+			}
 			if err := w.wait(cmd.Context()); err != nil {
+				return err
+			}
+			defaultDir, err := prepareStart(w)
+			if err != nil {
 				return err
 			}
 			for _, target := range envFrom {
@@ -43,10 +55,7 @@ workingDir to /, because a runtime cannot start in a directory that is not mount
 					return fmt.Errorf("--env-from %s: %w", target, err)
 				}
 			}
-			if chdir == "" && isInTargets(os.Getenv("HOME"), w.volume, w.targets) {
-				chdir = os.Getenv("HOME")
-			}
-			return execIn(chdir, args[dash:])
+			return execIn(cmp.Or(chdir, defaultDir), args[dash:])
 		},
 	}
 	f := cmd.Flags()
@@ -54,6 +63,24 @@ workingDir to /, because a runtime cannot start in a directory that is not mount
 	f.StringArrayVar(&envFrom, "env-from", nil, "also wait for this `target` of the kind secret, and set its keys as environment variables; repeatable")
 	f.StringVar(&chdir, "chdir", "", "the command's working `directory`")
 	return cmd
+}
+
+// prepareStart follows the wait. It returns the command's default directory, or "" for that of the container.
+func prepareStart(w waiter) (dir string, err error) {
+	if isRootContainer() {
+		r, err := enterRoot(nil)
+		if err != nil {
+			return "", err
+		}
+		warn(w.log, r.findUnlinked())
+		if dir, err = r.startDir(); err != nil {
+			return "", err
+		}
+	}
+	if home := os.Getenv("HOME"); isInTargets(home, w.volume, w.targets) {
+		return home, nil
+	}
+	return dir, nil
 }
 
 // isInTargets reports whether dir is in one of the targets of a volume.
@@ -118,10 +145,17 @@ func readFiles(dir string) (map[string]string, error) {
 // execIn replaces this process with argv, in dir unless that is "".
 func execIn(dir string, argv []string) error {
 	if dir != "" {
+		absolute, err := filepath.Abs(dir)
+		if err != nil {
+			return err
+		}
 		if err := os.Chdir(dir); err != nil {
 			return err
 		}
-		_ = os.Unsetenv("PWD") // it is outdated; shells set it again
+		// With this, `pwd` shows /testbed, and not where that symlink leads.
+		if err := os.Setenv("PWD", absolute); err != nil {
+			return err
+		}
 	}
 	program, err := exec.LookPath(argv[0])
 	if err != nil {

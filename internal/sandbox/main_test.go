@@ -23,7 +23,7 @@ const (
 
 func TestMain(m *testing.M) {
 	// Without arguments it is a helper of the simulated node, which executes the program later.
-	if len(os.Args) > 1 && os.Args[0] == program {
+	if len(os.Args) > 1 && filepath.Base(os.Args[0]) == filepath.Base(program) {
 		os.Exit(sandbox.Main("test", os.Args[1:], os.Stdout, os.Stderr))
 	}
 	simnode.Main()

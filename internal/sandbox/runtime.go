@@ -29,8 +29,8 @@ const (
 	// minKeyLength rules out passwords. A sandbox can learn its token, and so test guesses of the key at leisure.
 	minKeyLength = 32
 
-	// rootLinkName is sandboxd's --root-dir in the state directory: a symlink, which it resolves for each request.
-	rootLinkName = "workdir"
+	// filesLinkName is sandboxd's --root-dir in the state directory: a symlink, which it resolves for each request.
+	filesLinkName = "workdir"
 )
 
 // The environment variables that `runtime start` passes through sandboxd to each command.
@@ -122,14 +122,14 @@ func newRuntimeStart(o *options) *cobra.Command {
 			if err != nil {
 				return cmdline.Usage(fmt.Errorf("read the token's digest: %w", err), "run `runtime init` in an init container, with the same --dir")
 			}
-			if err := pointRoot(stateDir, initialRoot(stateDir, o.volume)); err != nil {
+			if err := confineFiles(stateDir, initialFilesDir(stateDir, o.volume)); err != nil {
 				return cmdline.WithHint(err, "set --state-dir to the mountPath of a writable emptyDir")
 			}
 			err = setEnv(map[string]string{programVariable: filepath.Join(dir, binaryName), volumeVariable: o.volume, stateDirVariable: stateDir})
 			if err != nil {
 				return err
 			}
-			flags := []string{"--root-dir=" + filepath.Join(stateDir, rootLinkName), "--auth-token-sha256=" + string(digest)}
+			flags := []string{"--root-dir=" + filepath.Join(stateDir, filesLinkName), "--auth-token-sha256=" + string(digest)}
 			// Go's flag package ignores the flags after an argument, so ours come first.
 			return execIn("/", slices.Concat(argv[:1], flags, argv[1:]))
 		},
@@ -139,10 +139,10 @@ func newRuntimeStart(o *options) *cobra.Command {
 	return cmd
 }
 
-// initialRoot returns the root with which sandboxd starts. That must exist, and contain the workdir that follows, because
+// initialFilesDir returns the --root-dir with which sandboxd starts. That must exist, and contain the workdir that follows, because
 // sandboxd copies and moves files only beneath it. After a restart, the SDK may repeat a request without another command.
-func initialRoot(stateDir, volume string) string {
-	previous, err := os.Readlink(filepath.Join(stateDir, rootLinkName))
+func initialFilesDir(stateDir, volume string) string {
+	previous, err := os.Readlink(filepath.Join(stateDir, filesLinkName))
 	if err != nil {
 		return "/" // no command has run, so no request is on its way
 	}
@@ -152,20 +152,25 @@ func initialRoot(stateDir, volume string) string {
 	return previous
 }
 
-// pointRoot makes dir the root of sandboxd's files. Several processes may call it at once.
-func pointRoot(stateDir, dir string) error {
-	link := filepath.Join(stateDir, rootLinkName)
-	if current, _ := os.Readlink(link); current == dir {
+// confineFiles makes dir the only directory that sandboxd's calls for files can reach.
+func confineFiles(stateDir, dir string) error {
+	if err := replaceSymlink(stateDir, filesLinkName, dir); err != nil {
+		return fmt.Errorf("set the --root-dir of sandboxd: %w", err)
+	}
+	return nil
+}
+
+// replaceSymlink makes name in dir a symlink to target. Several processes may call it at once.
+func replaceSymlink(dir, name, target string) error {
+	link := filepath.Join(dir, name)
+	if current, _ := os.Readlink(link); current == target {
 		return nil
 	}
 	temp := link + "." + rand.Text()
-	if err := os.Symlink(dir, temp); err != nil {
-		return fmt.Errorf("set the root of sandboxd: %w", err)
+	if err := os.Symlink(target, temp); err != nil {
+		return err
 	}
-	if err := os.Rename(temp, link); err != nil {
-		return fmt.Errorf("set the root of sandboxd: %w", err)
-	}
-	return nil
+	return os.Rename(temp, link)
 }
 
 func setEnv(variables map[string]string) error {

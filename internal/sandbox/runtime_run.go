@@ -3,6 +3,7 @@ package sandbox
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
@@ -42,8 +44,11 @@ func newRuntimeRun(o *options) *cobra.Command {
 mounted. The Python client prefixes each command with this.
 
 The keys of all mounted Secrets become environment variables, except for those that
-cannot be one. The working directory becomes the root of sandboxd's files. If $HOME is
-in the volume but not mounted, a scratch directory replaces it.`,
+cannot be one. sandboxd's files are confined to the mount --workdir. If $HOME is in the
+volume but not mounted, a scratch directory replaces it.
+
+In the root image, the command gets the ENV of the root's image. If the root is the
+workdir, it starts in that image's WORKDIR, which an empty command prints.`,
 		// This replaces the check of --volume, which `runtime start` has made.
 		PersistentPreRunE: func(*cobra.Command, []string) error {
 			o.terminationLog = os.DevNull // the container continues
@@ -54,9 +59,9 @@ in the volume but not mounted, a scratch directory replaces it.`,
 			}
 			return nil
 		},
-		RunE: func(_ *cobra.Command, targets []string) error {
+		RunE: func(cmd *cobra.Command, targets []string) error {
 			c.targets = targets
-			return c.run(os.Getenv(commandVariable))
+			return c.run(os.Getenv(commandVariable), cmd.OutOrStdout())
 		},
 	}
 	f := cmd.Flags()
@@ -67,27 +72,64 @@ in the volume but not mounted, a scratch directory replaces it.`,
 	return cmd
 }
 
-// run replaces this process with a shell. An empty script only sets the root of sandboxd.
-func (c runtimeCommand) run(script string) error {
+// run replaces this process with a shell. An empty script only prepares for a call for files, and prints the directory
+// that such a call's relative paths are meant to start from, unless that is the top of the workdir.
+func (c runtimeCommand) run(script string, stdout io.Writer) error {
+	if isRootContainer() {
+		c.targets = append(c.targets, rootfs.Target)
+	}
 	status, err := c.checkMounts()
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.marker, err)
 	}
-	dir := filepath.Join(c.volume, c.workdir)
-	if c.workdir == "" {
-		if dir, err = c.scratchDir("work"); err != nil {
+	dir, err := c.prepareWorkdir()
+	if err != nil {
+		return err
+	}
+	if isRootContainer() {
+		r, err := enterRoot(c.keep)
+		if err != nil {
 			return err
 		}
-	}
-	if err := makeSearchable(dir); err != nil {
-		return err
-	}
-	if err := pointRoot(c.stateDir, dir); err != nil {
-		return err
+		if c.workdir == rootfs.Target {
+			return c.runInWorkingDir(r, script, status, stdout)
+		}
 	}
 	if script == "" {
 		return nil
 	}
+	return c.exec(script, dir, status)
+}
+
+// runInWorkingDir is the end of run if the root is the workdir.
+func (c runtimeCommand) runInWorkingDir(r root, script string, status statusfile.Status, stdout io.Writer) error {
+	dir, err := r.startDir()
+	if err != nil {
+		return err
+	}
+	if script == "" {
+		_, err := fmt.Fprint(stdout, r.workingDir())
+		return err
+	}
+	return c.exec(script, dir, status)
+}
+
+// prepareWorkdir confines sandboxd's files to the workdir, and returns its path.
+func (c runtimeCommand) prepareWorkdir() (dir string, err error) {
+	dir = filepath.Join(c.volume, c.workdir)
+	if c.workdir == "" {
+		if dir, err = c.scratchDir("work"); err != nil {
+			return "", err
+		}
+	}
+	if err := makeSearchable(dir); err != nil {
+		return "", err
+	}
+	return dir, confineFiles(c.stateDir, dir)
+}
+
+// exec replaces this process with a shell that has the keys. A relative c.chdir starts from dir.
+func (c runtimeCommand) exec(script, dir string, status statusfile.Status) error {
 	variables, err := c.variables(status)
 	if err != nil {
 		return err
@@ -116,7 +158,7 @@ func (c runtimeCommand) checkMounts() (statusfile.Status, error) {
 	return status, nil
 }
 
-// makeSearchable undoes a `chmod -x .` that an earlier Pod has saved. sandboxd starts every command in its root, so no
+// makeSearchable undoes a `chmod -x .` that an earlier Pod has saved. sandboxd starts every command in the workdir, so no
 // command could do that, and the workspace would be of no use in any sandbox.
 func makeSearchable(dir string) error {
 	if err := unix.Access(dir, unix.X_OK); !errors.Is(err, unix.EACCES) {
