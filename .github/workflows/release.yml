@@ -78,7 +78,7 @@ jobs:
         with:
           artifact-ids: ${{ needs.build.outputs.artifact }}
           path: dist
-      - name: Push and sign the image and the chart, and sign the checksums
+      - name: Push and sign the images and the chart, and sign the checksums
         id: push
         run: make publish
         env:
@@ -94,6 +94,11 @@ jobs:
         with:
           subject-name: ${{ steps.push.outputs.image }}
           subject-digest: ${{ steps.push.outputs.image-digest }}
+      - name: Attest the provenance of the root image
+        uses: actions/attest@v4
+        with:
+          subject-name: ${{ steps.push.outputs.root-image }}
+          subject-digest: ${{ steps.push.outputs.root-image-digest }}
       - name: Attest the provenance of the chart
         uses: actions/attest@v4
         with:

@@ -52,6 +52,7 @@ func TestReleaseInstallsFromItsFilesAlone(t *testing.T) {
 	})
 	for arch, machine := range map[string]string{"amd64": "x86_64", "arm64": "aarch64"} {
 		t.Run("the programs of the "+arch+" image start", func(t *testing.T) { u.startsPrograms(t, arch, machine) })
+		t.Run("the program of the "+arch+" root image starts", func(t *testing.T) { u.startsRootProgram(t, arch) })
 	}
 }
 
@@ -110,9 +111,11 @@ func (u releaseUser) hasEveryFile(t *testing.T) {
 		u.run(t, `jq -e 'any(.packages[]; .name == "`+dependency+`")' "`+name+`.spdx.json"`)
 	}
 	const prefix = "$DIST/node-mounts_${VERSION}_"
+	u.run(t, `ls "`+prefix+`"{image,root-image}.tar`)
 	for _, arch := range []string{"amd64", "arm64"} {
 		sbom(prefix+"image_"+arch, "nfs-common")
 		sbom(prefix+"image_"+arch, "k8s.io/client-go")
+		sbom(prefix+"root-image_"+arch, "github.com/spf13/cobra")
 		for goos, format := range map[string]string{"linux": "tar.gz", "darwin": "tar.gz", "windows": "zip"} {
 			archive := prefix + goos + "_" + arch + "." + format
 			sbom(archive, "github.com/spf13/cobra")
@@ -152,12 +155,20 @@ func (u releaseUser) mountsAFolder(t *testing.T, w *world, name string) {
 	w.leftNothing(t, p)
 }
 
-// startsPrograms pulls one architecture through the index, and emulates it if it is not this machine's.
+// pull unpacks one architecture of a published image, which it finds through the index. It returns the directory, and the
+// prefix of a command that runs in it, emulated if the architecture is not this machine's.
+func (u releaseUser) pull(t *testing.T, repository, arch string) (dir, inImage string) {
+	t.Helper()
+	dir = repository + "-" + arch
+	image := publicRegistryHost + "/datalayer/" + repository + `:"$VERSION"`
+	u.run(t, "mkdir "+dir+"; crane export --platform linux/"+arch+" "+image+" - | tar -xC "+dir)
+	return dir, `"$TOOLS/emulate" ` + arch + ` "$` + cacheEnv + `" chroot ` + dir + " "
+}
+
 func (u releaseUser) startsPrograms(t *testing.T, arch, machine string) {
-	u.run(t, "mkdir "+arch+"; crane export --platform linux/"+arch+" "+publicRegistryHost+`/datalayer/node-mounts:"$VERSION" - | tar -xC `+arch)
+	dir, inImage := u.pull(t, "node-mounts", arch)
 	// git needs /dev/null.
-	u.run(t, "mkdir -p "+arch+"/dev; touch "+arch+"/dev/null")
-	inImage := `"$TOOLS/emulate" ` + arch + ` "$` + cacheEnv + `" chroot ` + arch + " "
+	u.run(t, "mkdir -p "+dir+"/dev; touch "+dir+"/dev/null")
 	if got := u.run(t, inImage+"/bin/uname -m"); got != machine+"\n" {
 		t.Errorf("the image is for %q, want %s", got, machine)
 	}
@@ -169,4 +180,15 @@ func (u releaseUser) startsPrograms(t *testing.T, arch, machine string) {
 	u.run(t, inImage+`/bin/sh -ec 'PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 		node-mounts-s3 --help 2>&1 | grep -e -bucket
 		git --version; ssh -V; curl --version; mkfs.ext4 -V; mount.nfs -V; fusermount3 -V'`)
+}
+
+// startsRootProgram also shows that the program is static, because the root image has no libraries.
+func (u releaseUser) startsRootProgram(t *testing.T, arch string) {
+	const program = "/.node-mounts/bin/node-mounts-sandbox"
+	dir, inImage := u.pull(t, "node-mounts-root", arch)
+	if built := u.run(t, "go version -m "+dir+program); !strings.Contains(built, "GOARCH="+arch) {
+		t.Errorf("%s was not built for %s:\n%s", program, arch, built)
+	}
+	u.wantVersion(t, inImage+program+" --version")
+	u.run(t, "test -L "+dir+"/usr")
 }

@@ -36,33 +36,45 @@ func lastStage(t *testing.T) []string {
 	return strings.Split(strings.TrimSpace(all[strings.LastIndex(all, "\nFROM "):]), "\n")
 }
 
-// Any other instruction in the last stage would be missing from the image of `make image`.
+// Any other instruction in these stages would be missing from the images of `make image` and `make root-image`.
 func TestDockerfileMatchesImageConfig(t *testing.T) {
-	t.Setenv("VERSION", "${VERSION}")
-	t.Setenv("REVISION", "${REVISION}")
-	config, err := readConfig(filepath.Join(root, "image/config.json"))
-	must(t, err)
 	stage := lastStage(t)
 	if !regexp.MustCompile(`\AFROM debian:[a-z]+-slim\z`).MatchString(stage[0]) {
 		t.Errorf("%s: tools/agent-image takes the release from debian:RELEASE-slim", stage[0])
 	}
-	want := []string{
+	wantInstructions(t, stage[1:], "image/config.json",
 		"RUN --mount=type=bind,source=image,target=/tmp/image /tmp/image/install",
 		"COPY --from=mount-s3 /out/ /",
 		"COPY --from=build --chmod=0755 /out/ /usr/local/bin/",
-		"ENV " + strings.Join(config.Env, " "),
-		"ARG VERSION=unknown",
-		"ARG REVISION=unknown",
+	)
+
+	_, rest, _ := strings.Cut(text(t, "Dockerfile"), "\nFROM scratch AS root\n")
+	rootStage, _, _ := strings.Cut(rest, "\nFROM ")
+	wantInstructions(t, strings.Split(rootStage, "\n"), "image/root.json", "COPY --from=root-layout /layout/ /")
+}
+
+// wantInstructions checks that a stage has the instructions that add its files, then those of configFile, and no others.
+func wantInstructions(t *testing.T, stage []string, configFile string, addFiles ...string) {
+	t.Helper()
+	t.Setenv("VERSION", "${VERSION}")
+	t.Setenv("REVISION", "${REVISION}")
+	config, err := readConfig(filepath.Join(root, configFile))
+	must(t, err)
+	want := slices.Clone(addFiles)
+	for _, variable := range config.Env {
+		want = append(want, "ENV "+variable)
 	}
+	want = append(want, "ARG VERSION=unknown", "ARG REVISION=unknown")
 	for _, key := range slices.Sorted(maps.Keys(config.Labels)) {
 		want = append(want, fmt.Sprintf("LABEL %s=%q", key, config.Labels[key]))
 	}
-	want = append(want, fmt.Sprintf("ENTRYPOINT %q", config.Entrypoint))
-	if !slices.Equal(stage[1:], want) {
-		t.Errorf("the last stage is\n%s\nwant\n%s", strings.Join(stage[1:], "\n"), strings.Join(want, "\n"))
+	want = append(want, `ENTRYPOINT ["`+strings.Join(config.Entrypoint, `", "`)+`"]`)
+	got := slices.DeleteFunc(slices.Clone(stage), func(line string) bool { return line == "" || strings.HasPrefix(line, "#") })
+	if !slices.Equal(got, want) {
+		t.Errorf("the stage of %s is\n%s\nwant\n%s", configFile, strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	if compared := (v1.Config{Env: config.Env, Labels: config.Labels, Entrypoint: config.Entrypoint}); !reflect.DeepEqual(config, compared) {
-		t.Errorf("image/config.json sets a field that the Dockerfile does not: %+v", config)
+		t.Errorf("%s sets a field that the Dockerfile does not: %+v", configFile, config)
 	}
 }
 
@@ -168,6 +180,38 @@ func TestMakeImageIsReproducible(t *testing.T) {
 		t.Errorf("the config is %+v", config)
 	}
 	if _, second := build(time.Unix(2000, 0)); !bytes.Equal(first, second) {
+		t.Error("two builds of the same inputs differ")
+	}
+}
+
+// The second build has another umask, and an environment for cross-compiling.
+func TestMakeRootImageIsReproducible(t *testing.T) {
+	build := func(setup string) (archive string, content []byte) {
+		binaries := writeFiles(t, map[string]string{"node-mounts-sandbox": "sandbox", "node-mounts-agent": "agent"})
+		archive = filepath.Join(t.TempDir(), "image.tar")
+		cmd := exec.Command("sh", "-ec", setup+`; exec "$@"`, "sh", filepath.Join(root, "tools/root-image"), "arm64", imageName, archive)
+		cmd.Env = append(os.Environ(), "BINARIES="+binaries, "SOURCE_DATE_EPOCH=1700000000", "VERSION=1.2.3")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		content, err := os.ReadFile(archive)
+		must(t, err)
+		return archive, content
+	}
+	archive, first := build("umask 022")
+	img, _ := openArchive(t, archive)
+	files := listFiles(t, img)
+	for _, want := range []string{"0755 0:0 .node-mounts/bin/node-mounts-sandbox sandbox", "0755 0:0 proc/", "0777 0:0 usr"} {
+		if !slices.Contains(files, want) {
+			t.Errorf("the image lacks %q: it contains %q", want, files)
+		}
+	}
+	config, err := img.ConfigFile()
+	must(t, err)
+	if len(config.RootFS.DiffIDs) != 1 || config.Architecture != "arm64" || config.Config.Labels["org.opencontainers.image.version"] != "1.2.3" {
+		t.Errorf("the config is %+v", config)
+	}
+	if _, second := build("umask 077; export GOARCH=riscv64"); !bytes.Equal(first, second) {
 		t.Error("two builds of the same inputs differ")
 	}
 }
