@@ -20,7 +20,22 @@ from ._errors import (
     WorkspaceBusyError,
     WorkspaceWarning,
 )
-from ._mounts import NFS, Bridge, Bucket, Empty, Fork, Git, Home, Image, Mount, Secret, SharedFolder, Volume, Workspace
+from ._mounts import (
+    NFS,
+    Bridge,
+    Bucket,
+    Empty,
+    Fork,
+    Git,
+    Home,
+    Image,
+    Mount,
+    Root,
+    Secret,
+    SharedFolder,
+    Volume,
+    Workspace,
+)
 from ._names import expand_name
 from ._sync import Client, Mounted
 from ._types import (
@@ -79,6 +94,7 @@ __all__ = [
     "Remains",
     "RetainedData",
     "Rewound",
+    "Root",
     "Sandbox",
     "Secret",
     "SharedFolder",

@@ -84,7 +84,7 @@ class ApiError(NodeMountsError):
 
 
 class WorkspaceWarning(UserWarning):
-    """The call has succeeded, but a workspace has lost changes, or its saves fail."""
+    """The call has succeeded, but a workspace has lost changes, its saves fail, or a root lacks a directory."""
 
     def __init__(self, problem: NodeMountsError) -> None:
         super().__init__(problem)
@@ -143,8 +143,11 @@ _REMEDIES = _reasons.REMEDIES | {
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
     " unmount(), and mount it again.",
     "NotMounted": "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount().",
-    "WorkdirUnusable": "Check that the image has /bin/sh. If a command has broken the sandbox, call terminate() and"
-    " create_sandbox(), which keeps the workspaces.",
+    "WorkdirUnusable": "Check that the image has /bin/sh, and that a pool for roots gets a Root among its mounts. If a"
+    " command has broken a root, rewind it. Otherwise call terminate() and create_sandbox(), which keeps the"
+    " workspaces.",
+    "RootUnusable": "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind().",
+    "RootIncomplete": "Add the directory to the pool's image.",
     "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the key with which the pool's Pods have started.",
     "RuntimeUnsupported": "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd.",
     "RuntimeUnreachable": "Check that the Pod runs, and that a NetworkPolicy lets this client reach its ports 8080 and"

@@ -4,7 +4,7 @@ import math
 import re
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from kubernetes.utils import parse_quantity
 
@@ -12,6 +12,9 @@ from ._errors import invalid_argument
 from ._types import Json
 
 COMMIT = re.compile("[0-9a-fA-F]{40}")
+
+# The target of the mount that is the root filesystem. The Go package internal/contract/rootfs defines it.
+ROOT_TARGET = "rootfs"
 
 # The arguments of Workspace whose names differ from the fields of its template.
 _TEMPLATE_ARGUMENTS = {
@@ -300,6 +303,35 @@ class Workspace(_Sized):
             "idleTTLSeconds": None if self.idle_ttl is None else math.ceil(self.idle_ttl.total_seconds()),
         }
         return _present(template)
+
+
+def Root(
+    name: str | None = None,
+    *,
+    image: str | None = None,
+    snapshot: str | None = None,
+    size: str | int | None = None,
+    **options: Any,
+) -> Mount:
+    """The whole root filesystem of a sandbox, which must be from a pool like examples/root/pool.yaml.
+
+    With a `name` it is a Workspace, and takes that class's options. It starts from an `image`, or from the `snapshot`
+    of another root, and a later call may omit both. Without a name it is a copy, which ends with its Pod.
+    """
+    if image is not None and snapshot is not None:
+        raise invalid_argument(None, "a root has either an image or a snapshot", ROOT_TARGET)
+    if unknown := options.keys() & {"git", "empty", "read_only", "allow_exec"}:
+        raise invalid_argument(min(unknown), "a root is a writable copy of an image", ROOT_TARGET, "Omit it.")
+    if name is not None and size is not None and image is None and snapshot is None:
+        # It would create an empty workspace, which no later call could give an image.
+        raise invalid_argument("image", "a root with a size needs its image or snapshot too", ROOT_TARGET)
+    if name is not None:
+        return Workspace(ROOT_TARGET, name, image=image, snapshot=snapshot, size=size, **options)
+    if image is not None:
+        return Image(ROOT_TARGET, image, copy_on_write=True, size=size, **options)
+    if snapshot is not None:
+        return Fork(ROOT_TARGET, snapshot, size=size, **options)
+    raise invalid_argument("image", "a root needs the name of a workspace, an image or a snapshot", ROOT_TARGET)
 
 
 def _present(fields: Json) -> Json:

@@ -13,6 +13,7 @@ from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rew
 from .._workspaces import log_progress
 from ..aio import AsyncClient
 from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
+from ._root import check_root
 from ._runtime import Environment, Runtime
 from ._sdk import default_connection
 from ._session import Session
@@ -31,9 +32,9 @@ class _Connector:
         await self._runtime.prepare()
         return await self._runtime.connector.connect()
 
-    async def send_request(self, *args: Any, **options: Any) -> Any:
-        await self._runtime.prepare()
-        return await self._runtime.connector.send_request(*args, **options)
+    async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
+        endpoint = await self._runtime.prepare_request(endpoint)
+        return await self._runtime.connector.send_request(method, endpoint, *args, **options)
 
 
 class _Commands(AsyncCommandExecutor):
@@ -78,9 +79,13 @@ class AsyncSandbox(SdkSandbox):
 
     def _bind(self, claims: Claims, session: Session) -> None:
         self._claims = claims
-        self._session = self._runtime.session = session
+        self._runtime.session = session
         self._runtime.token_key = claims.token_key
         self._is_bound = True
+
+    @property
+    def _session(self) -> Session:
+        return self._runtime.session
 
     @property
     def commands(self) -> AsyncCommandExecutor:
@@ -92,6 +97,7 @@ class AsyncSandbox(SdkSandbox):
 
     async def mount(self, *mounts: Mount, timeout: float = 120) -> None:
         await self._session.mount(mounts, timeout)
+        await check_root(self._runtime)
 
     async def unmount(self, *targets: str, timeout: float = 120) -> None:
         await self._session.unmount(targets, timeout)
@@ -105,7 +111,7 @@ class AsyncSandbox(SdkSandbox):
         return await self._session.checkpoints(target, timeout)
 
     async def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
-        return await self._session.rewind(checkpoint, target, timeout)
+        return await self._claims.rewind(self._runtime, checkpoint, target, timeout)
 
     async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "AsyncSandbox":
         forked: AsyncSandbox = await self._claims.fork(self._session, checkpoint, timeout)

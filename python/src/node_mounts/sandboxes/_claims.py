@@ -16,18 +16,18 @@ from k8s_agent_sandbox.exceptions import SandboxNotFoundError
 from .._api import CLAIMS, unless_not_found
 from .._bindings import Binding
 from .._errors import NodeMountsError, invalid_argument, mount_error
-from .._mounts import Mount
+from .._mounts import ROOT_TARGET, Mount
 from .._operations import Operations, check_mounts
-from .._types import Checkpoint, Json
-from ._request import REQUEST_LABEL, USER_LABEL, Request, digest
+from .._types import Checkpoint, Json, Rewound
+from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, digest
+from ._root import RootRewind, check_root
+from ._runtime import Runtime
 from ._sdk import result_of
 from ._session import Session, bindings_of, has_ended
 
 # A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
 DEFAULT_LIFETIME = 8 * 3600
 TOKEN_KEY_VARIABLE = "NODE_MOUNTS_TOKEN_KEY"
-# A random value for each call. With it, a call that fails finds the claim that it has created, and no other.
-CALL_LABEL = "mounts.datalayer.io/call"
 # How long a failed call tries to delete its claim, which otherwise expires.
 RELEASE_TIMEOUT = 10
 # How long the end of a sandbox waits for its final saves.
@@ -124,7 +124,9 @@ class Claims:
         await session.mount(request.mounts, deadline - time.monotonic())
         await session.attach(request.timeout)
         sandbox = await result_of(self._sdk.get_sandbox(session.claim.name, request.namespace))
-        return await self._bind(sandbox, session)
+        sandbox = await self._bind(sandbox, session)
+        await check_root(sandbox._runtime)
+        return sandbox
 
     async def _create_new(self, request: Request, deadline: float) -> Any:
         if request.options.get("adopt_existing") and (name := request.options.get("claim_name")):
@@ -147,10 +149,12 @@ class Claims:
                 await session.mount(request.mounts, deadline - time.monotonic(), is_new=not is_adopted)
             if is_adopted:
                 await session.attach(request.timeout)
+            sandbox = await self._bind(sandbox, session)
+            await check_root(sandbox._runtime)
         except BaseException as error:
             await self._release(request.namespace, call_id, sandbox, error)
             raise
-        return await self._bind(sandbox, session)
+        return sandbox
 
     async def _bind(self, sandbox: Any, session: Session) -> Any:
         """The SDK reuses its object if a claim and its Sandbox have the same names, also for another user's claim."""
@@ -225,6 +229,18 @@ class Claims:
                 await session.until_saved(END_TIMEOUT)
         except NodeMountsError as error:
             logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
+
+    async def rewind(
+        self, runtime: Runtime, checkpoint: Checkpoint | int, target: str | None, timeout: float
+    ) -> Rewound:
+        session = runtime.session
+        await session.load(timeout)  # it fails once the sandbox has ended, when another one may have the workspace
+        target = session.target_of(target, checkpoint)
+        if target != ROOT_TARGET:
+            return await self._call(timeout).history.rewind(session.workspace_at(target), checkpoint, session.user)
+        # While the sandbox has no claim, an equal call would create a second one.
+        async with self._one_at_a_time(session.labels.get(REQUEST_LABEL, session.claim.name)):
+            return await RootRewind(runtime, self._call, timeout).run(checkpoint)
 
     async def fork(self, origin: Session, checkpoint: Checkpoint | int | None, timeout: float) -> Any:
         spec = origin.claim_spec

@@ -15,6 +15,8 @@ from .._types import Json
 USER_LABEL = "mounts.datalayer.io/user-digest"
 WORKDIR_LABEL = "mounts.datalayer.io/workdir-digest"
 REQUEST_LABEL = "mounts.datalayer.io/request-digest"
+# A random value for each call. With it, a call that fails finds the claim that it has created, and no other.
+CALL_LABEL = "mounts.datalayer.io/call"
 
 
 def digest(value: object) -> str:

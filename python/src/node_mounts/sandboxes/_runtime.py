@@ -2,6 +2,7 @@
 
 import hashlib
 import hmac
+import posixpath
 import secrets
 import shlex
 import threading
@@ -9,14 +10,16 @@ import time
 import warnings
 from collections.abc import Callable
 from typing import Any
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit, urlunsplit
 
 import grpc
 from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError
 from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
-from .._api import RETRY_INTERVAL
+from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import WorkspaceWarning, api_error, mount_error, timeout_error
+from .._types import Json
 from .._workspaces import warn_of_problems
 from ._request import is_copy
 from ._sdk import result_of
@@ -28,6 +31,8 @@ COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
 PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
 # How long a call for files waits for a Pod or a mount that is on its way.
 PREPARE_TIMEOUT = 60
+# In sandboxd's REST API, the path of a file follows this.
+FILES_ENDPOINT = "v1/files/"
 
 Environment = dict[str, str] | None
 
@@ -35,6 +40,21 @@ Environment = dict[str, str] | None
 def token_of(key: str, pod_uid: str) -> str:
     """Returns the bearer token of one Pod's sandboxd. Code in that Pod can learn it, so it must open no other."""
     return hmac.new(key.strip().encode(), f"sandboxd {pod_uid}".encode(), hashlib.sha256).hexdigest()
+
+
+def _starting_from(directory: str, endpoint: str) -> str:
+    """Makes the relative paths of a request for files start from a directory, and not from the top of the workdir."""
+    url = urlsplit(endpoint)
+    if not url.path.startswith(FILES_ENDPOINT):
+        return endpoint
+    path = url.path.removeprefix(FILES_ENDPOINT)
+    is_absolute = path.startswith("%2F")
+    if not is_absolute:
+        path = f"{quote(directory.lstrip('/'))}/{path}".removesuffix("/")
+    query = dict(parse_qsl(url.query))
+    if "destination" in query:
+        query["destination"] = posixpath.join(directory, query["destination"])
+    return urlunsplit(url._replace(path=FILES_ENDPOINT + path, query=urlencode(query)))
 
 
 class _NotStartedError(Exception):
@@ -60,6 +80,11 @@ class Runtime:
         self._pod_uid: str | None = None  # whose token the connector has
         self._is_connected = False  # whether that Pod is assumed to be there
 
+    def continue_in(self, session: Session) -> None:
+        """Makes the sandbox that of another claim."""
+        self.session = session
+        self._is_connected = False
+
     async def run(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
     ) -> ExecutionResult:
@@ -74,11 +99,17 @@ class Runtime:
                 await self._raise_if_futile(cause, deadline)
             await self.session.sleep(RETRY_INTERVAL)
 
-    async def prepare(self, timeout: float = PREPARE_TIMEOUT) -> None:
-        """Makes the mounted working directory the root of sandboxd's files, which any command does."""
+    async def prepare(self, timeout: float = PREPARE_TIMEOUT) -> str:
+        """Confines sandboxd's files to the workdir, which any command does. For a root, returns the image's WORKDIR."""
         result = await self.run("", timeout, None, None, None)
         if result.exit_code != 0:
             raise mount_error("WorkdirUnusable", result.stderr.strip())
+        return result.stdout
+
+    async def prepare_request(self, endpoint: str) -> str:
+        """Prepares for a request to sandboxd's REST API, and returns its endpoint for the current Pod."""
+        directory = await self.prepare()
+        return _starting_from(directory, endpoint) if directory else endpoint
 
     async def start(self, command: str, timeout: float, env: Environment, cwd: str | None, **options: Any) -> Any:
         await self.prepare(timeout)
@@ -122,7 +153,7 @@ class Runtime:
             return
         code, details = cause.code(), cause.details() or ""
         if code == grpc.StatusCode.UNAUTHENTICATED:
-            if await self.session.find_pod_uid(timeout) == pod_uid:
+            if (await self.session.find_pod(timeout)).get("uid") == pod_uid:
                 raise mount_error("TokenRefused", "sandboxd refuses the client's token") from error
             raise _NotStartedError("the Pod is being replaced") from error
         if code == grpc.StatusCode.PERMISSION_DENIED:
@@ -151,13 +182,15 @@ class Runtime:
         raise timeout_error(cause.reason, str(cause)) from cause
 
     async def _connect(self, timeout: float) -> None:
-        """Gives the connector the token of the claim's Pod, which is another one after an eviction or a resume."""
-        pod_uid = await self.session.find_pod_uid(timeout)
-        if pod_uid is None:
+        """Gives the connector the token of the claim's Pod, which an eviction, a resume or a rewind can replace."""
+        pod = await self.session.find_pod(timeout)
+        if not pod:
             raise _NotStartedError("the sandbox has no Pod")
+        pod_uid = pod["uid"]
         with self._lock:
             previous_connector, previous_uid = self.connector, self._pod_uid
             if pod_uid != previous_uid:
+                self._follow_sandbox_of(pod)
                 self.connector = self._connector_for(pod_uid)
                 self._pod_uid = pod_uid
         self._is_connected = True
@@ -166,6 +199,13 @@ class Runtime:
         await result_of(previous_connector.close())
         if previous_uid is not None:
             await self._warn_of_losses(timeout)
+
+    def _follow_sandbox_of(self, pod: Json) -> None:
+        """Updates what the SDK's object remembers. After a root's rewind, the claim can have another Sandbox."""
+        name = next(owner["name"] for owner in pod["ownerReferences"] if owner["kind"] == SANDBOXES.kind)
+        if name != self._sandbox.sandbox_id:
+            self._sandbox.sandbox_id = name
+            self._sandbox._pod_name = self._sandbox._sandbox_name_hash = None
 
     def _connector_for(self, pod_uid: str) -> Any:
         sandbox = self._sandbox

@@ -14,7 +14,7 @@ from .._forks import FOR_FORKS_SUFFIX, MAX_WAIT, SLACK
 from .._mounts import Fork, Mount
 from .._operations import Operations
 from .._scope import claim_scope, find_access, find_pod, get_claim, is_same_user, list_bindings, list_related_bindings
-from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary, Rewound, Snapshot
+from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary, Snapshot
 from .._writes import Races, object_name
 from ._request import WORKDIR_LABEL, default_workdir, digest, is_copy
 
@@ -36,6 +36,18 @@ def has_ended(claim: Json) -> bool:
     return has_expired or "deletionTimestamp" in claim["metadata"]
 
 
+def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, workspace: str) -> Checkpoint:
+    """Returns one of the checkpoints that the workspace "NAMESPACE/NAME" keeps."""
+    if isinstance(desired, Checkpoint) and f"{desired.namespace}/{desired.workspace}" != workspace:
+        raise invalid_argument("checkpoint", f"it is of the workspace {desired.workspace}, and not of {workspace}")
+    number = desired.number if isinstance(desired, Checkpoint) else desired
+    for checkpoint in kept:
+        has_other_content = isinstance(desired, Checkpoint) and checkpoint.digest != desired.digest
+        if checkpoint.number == number and not has_other_content:
+            return checkpoint
+    raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")
+
+
 @dataclass(frozen=True)
 class _SameMount(Mount):
     """Repeats an entry of another MountBinding."""
@@ -55,13 +67,14 @@ class Session:
         self._call = call
         self.claim = Claim(metadata["name"], metadata["namespace"], metadata["uid"])
         self.claim_spec: Json = claim["spec"]
+        self.labels: dict[str, str] = metadata.get("labels", {})
         self.user = user
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
         # The targets without which no command runs. Another client's unmount does not remove one.
         self.required: frozenset[str] = frozenset()
         self._workdir: str | None = None
-        self._workdir_digest: str | None = metadata.get("labels", {}).get(WORKDIR_LABEL)
+        self._workdir_digest = self.labels.get(WORKDIR_LABEL)
         self.changes_lost: dict[str, Loss] = {}
         self._object = claim
         self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
@@ -96,24 +109,28 @@ class Session:
 
     async def load(self, timeout: float) -> list[Binding]:
         """Reads the mounts, which other clients can change too."""
-        await self._read_claim(self._call(timeout).api)
+        await self.read_claim(self._call(timeout).api)
         bindings = await self.own_bindings(timeout)
         self.entries = {target: entry for binding in bindings for target, entry in binding.entries.items()}
         for binding in bindings:
             self.changes_lost = self.changes_lost | binding.losses(binding.entries)
         return bindings
 
-    async def _read_claim(self, api: Api) -> Json:
+    async def read_claim(self, api: Api) -> Json:
         with unless_not_found():
             return await get_claim(api, self.claim)
         remedy = "Call create_sandbox() again, which continues its workspaces. extend() postpones an expiry."
         raise api_error("NotFound", f"the SandboxClaim {self.claim.name} has expired or was deleted", remedy)
 
-    async def find_pod_uid(self, timeout: float) -> str | None:
-        """Returns None while the claim has no Pod."""
+    async def find_pod(self, timeout: float) -> Json:
+        """Returns the Pod's metadata, or an empty object while the claim has no Pod."""
         with unless_not_found():
-            return str((await find_pod(self._call(timeout).api, self.claim))["uid"])
-        return None
+            return await find_pod(self._call(timeout).api, self.claim)
+        return {}
+
+    def mounts(self) -> list[Mount]:
+        """Returns the mounts as last seen, to repeat them in another claim."""
+        return [_SameMount(target, entry) for target, entry in self.entries.items()]
 
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
@@ -145,7 +162,7 @@ class Session:
         desired = datetime.now(UTC) + timedelta(seconds=seconds)
         races = Races()
         while True:
-            claim = await self._read_claim(api)
+            claim = await self.read_claim(api)
             expiry = _expiry_of(claim)
             if expiry is None or expiry >= desired:
                 return
@@ -178,7 +195,7 @@ class Session:
         """Returns the names by target."""
         return {target: entry["workspace"]["name"] for target, entry in self.entries.items() if "workspace" in entry}
 
-    def _target_of(self, target: str | None, checkpoint: Checkpoint | int | None = None) -> str:
+    def target_of(self, target: str | None, checkpoint: Checkpoint | int | None = None) -> str:
         """Returns the target that a call means: the one that it names, that of its checkpoint, or the workdir."""
         if target is None and isinstance(checkpoint, Checkpoint):
             target = next((t for t, name in self._workspaces().items() if name == checkpoint.workspace), None)
@@ -188,7 +205,7 @@ class Session:
             raise invalid_argument("target", "the sandbox has no workspace or writable copy there", target, remedy)
         return target
 
-    def _workspace_at(self, target: str) -> str:
+    def workspace_at(self, target: str) -> str:
         """Returns "NAMESPACE/NAME"."""
         if name := self._workspaces().get(target):
             return f"{self.claim.namespace}/{name}"
@@ -197,17 +214,12 @@ class Session:
 
     async def checkpoint(self, note: str | None, target: str | None, timeout: float) -> Checkpoint:
         await self.load(timeout)
-        return await self._call(timeout).history.save(self._workspace_at(self._target_of(target)), note, self.user)
+        return await self._call(timeout).history.save(self.workspace_at(self.target_of(target)), note, self.user)
 
     async def checkpoints(self, target: str | None, timeout: float) -> list[Checkpoint]:
         await self.load(timeout)
-        workspace = self._workspace_at(self._target_of(target))
+        workspace = self.workspace_at(self.target_of(target))
         return await self._call(timeout).export(None, workspace, self.user).checkpoints()
-
-    async def rewind(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> Rewound:
-        await self.load(timeout)  # it fails once the sandbox has ended, when another one may have the workspace
-        workspace = self._workspace_at(self._target_of(target, checkpoint))
-        return await self._call(timeout).history.rewind(workspace, checkpoint, self.user)
 
     async def diff(self, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float) -> Diff:
         async with self._present_state(since, target, timeout) as export:
@@ -226,9 +238,9 @@ class Session:
         """Stores a copy as it is now, because only the store can be read."""
         call = self._call(timeout)
         await self.load(timeout)
-        target = self._target_of(target, since)
+        target = self.target_of(target, since)
         if target in self._workspaces() or since is not None:
-            workspace = self._workspace_at(target)
+            workspace = self.workspace_at(target)
             yield call.export(None, workspace, self.user, await call.history.save(workspace, None, self.user), since)
             return
         async with self._snapshot_of(target, timeout) as snapshot:
@@ -260,7 +272,7 @@ class Session:
                     continue
                 source: Snapshot | Checkpoint
                 if "workspace" in entry:
-                    source = chosen.get(target) or await call.history.save(self._workspace_at(target), None, self.user)
+                    source = chosen.get(target) or await call.history.save(self.workspace_at(target), None, self.user)
                 else:
                     source = await snapshots.enter_async_context(self._snapshot_of(target, timeout))
                 name, _ = await call.forks.find_source(source, self.claim.namespace, target, self.user)
@@ -269,13 +281,7 @@ class Session:
 
     async def _resolve(self, checkpoint: Checkpoint | int, timeout: float) -> dict[str, Checkpoint]:
         """Returns a checkpoint by the target of its workspace."""
-        target = self._target_of(None, checkpoint)
-        workspace = self._workspace_at(target)
-        if isinstance(checkpoint, Checkpoint):
-            if f"{checkpoint.namespace}/{checkpoint.workspace}" != workspace:
-                raise invalid_argument("checkpoint", f"the sandbox does not have the workspace {checkpoint.workspace}")
-            return {target: checkpoint}
-        for kept in await self.checkpoints(target, timeout):
-            if kept.number == checkpoint:
-                return {target: kept}
-        raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {checkpoint!r}")
+        target = self.target_of(None, checkpoint)
+        workspace = self.workspace_at(target)
+        kept = [checkpoint] if isinstance(checkpoint, Checkpoint) else await self.checkpoints(target, timeout)
+        return {target: find_checkpoint(kept, checkpoint, workspace)}

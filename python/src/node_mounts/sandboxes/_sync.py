@@ -13,6 +13,7 @@ from .._sync import Client, run_blocking
 from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
+from ._root import check_root
 from ._runtime import Environment, Runtime
 from ._sdk import default_connection
 from ._session import Session
@@ -31,9 +32,9 @@ class _Connector:
         run_blocking(self._runtime.prepare())
         return self._runtime.connector.connect()
 
-    def send_request(self, *args: Any, **options: Any) -> Any:
-        run_blocking(self._runtime.prepare())
-        return self._runtime.connector.send_request(*args, **options)
+    def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
+        endpoint = run_blocking(self._runtime.prepare_request(endpoint))
+        return self._runtime.connector.send_request(method, endpoint, *args, **options)
 
 
 class _Commands(CommandExecutor):
@@ -82,9 +83,13 @@ class Sandbox(SdkSandbox):
 
     def _bind(self, claims: Claims, session: Session) -> None:
         self._claims = claims
-        self._session = self._runtime.session = session
+        self._runtime.session = session
         self._runtime.token_key = claims.token_key
         self._is_bound = True
+
+    @property
+    def _session(self) -> Session:
+        return self._runtime.session
 
     @property
     def commands(self) -> CommandExecutor:
@@ -98,6 +103,7 @@ class Sandbox(SdkSandbox):
     def mount(self, *mounts: Mount, timeout: float = 120) -> None:
         """Adds mounts, and waits. After a failure, repeat the corrected call, or unmount the target."""
         run_blocking(self._session.mount(mounts, timeout))
+        run_blocking(check_root(self._runtime))
 
     def unmount(self, *targets: str, timeout: float = 120) -> None:
         """Unmounts any targets but the workdir, and waits."""
@@ -112,8 +118,11 @@ class Sandbox(SdkSandbox):
         return run_blocking(self._session.checkpoints(target, timeout))
 
     def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
-        """Gives a workspace the content of a checkpoint. No process may be using it: see `Client.rewind`."""
-        return run_blocking(self._session.rewind(checkpoint, target, timeout))
+        """Gives a workspace the content of a checkpoint. No process may be using it: see `Client.rewind`.
+
+        A root is the exception. Its processes end, and this sandbox continues in another Pod of its pool.
+        """
+        return run_blocking(self._claims.rewind(self._runtime, checkpoint, target, timeout))
 
     def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "Sandbox":
         """Returns another sandbox of the same pool, user and mounts, with a private fork of each writable copy.
