@@ -40,7 +40,7 @@ NEWEST         := $(CACHE)/kubernetes-$(NEWEST_ID)
 NEWEST_VERSION  = $(shell cd test/kubernetes && $(GO) list -m -f '{{.Version}}' k8s.io/kubernetes)
 NEWEST_NAMES   := etcd kube-apiserver kubelet kube-controller-manager kube-scheduler kubectl
 
-# The image of `make image`, and its architecture: amd64 or arm64.
+# The image of `make image`, and its architecture: amd64 or arm64. The root image is IMAGE-root.
 IMAGE   ?= ghcr.io/datalayer/node-mounts
 VERSION := $(or $(shell git describe --tags --always --dirty 2>/dev/null),unknown)
 TAG     ?= $(VERSION)
@@ -120,6 +120,10 @@ binaries: ## compile the image's binaries into bin/linux-ARCH/ (ARCH=arm64)
 .PHONY: image
 image: binaries ## build the container image without Docker: bin/image-ARCH.tar (root)
 	@tools/agent-image $(ARCH) $(CACHE) $(IMAGE):$(TAG) bin/image-$(ARCH).tar
+
+.PHONY: root-image
+root-image: binaries ## build the root image without Docker: bin/root-image-ARCH.tar
+	@tools/root-image $(ARCH) $(IMAGE)-root:$(TAG) bin/root-image-$(ARCH).tar
 
 # Only the build frontend, so that a release does not install the test dependencies.
 PYTHON_BUILD := $(CACHE)/python-build-1.6.1
@@ -240,14 +244,22 @@ e2e: $(if $(findstring CodingAgent,$(E2E)),$(CODING_AGENT))
 $(CODING_AGENT):
 	@tools/coding-agent-assets $@
 
+# Likewise.
+ROOT_ASSETS := $(CACHE)/root-assets-$(shell cat tools/root-assets test/e2e/testdata/root-assets/* | sha256sum | cut -c1-12)
+e2e: $(if $(findstring TestRoots,$(E2E)),$(ROOT_ASSETS))
+$(ROOT_ASSETS):
+	@echo "building images from packages (once; cached in $@)"
+	@tools/root-assets $@
+
 .PHONY: e2e e2e-build
-e2e-build: $(RUNTIMES) image test-images e2e-venv
+e2e-build: $(RUNTIMES) image root-image test-images e2e-venv
 	@$(BUILD) -C test/s3server -ldflags '-s -w' -o $(CURDIR)/bin/e2e/s3server .
 	@tools/e2e-parallel -build
 
 e2e: $(TOOLS)/gotestsum kubernetes e2e-downloads e2e-build ## run the tests on real nodes (root, micromamba; E2E="-run GVisor" selects some, E2E_JOBS=1 runs one at a time)
 	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNC=$(RUNC) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
+		NODE_MOUNTS_ROOT_ARCHIVE=$(CURDIR)/bin/root-image-$(ARCH).tar NODE_MOUNTS_ROOT_ASSETS=$(ROOT_ASSETS) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
 		NODE_MOUNTS_HELM=$(HELM)/bin NODE_MOUNTS_VENV=$(CURDIR)/bin/venv NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
 		NODE_MOUNTS_S3SERVER=$(CURDIR)/bin/e2e/s3server NODE_MOUNTS_S3=$(CURDIR)/bin/linux-$(ARCH)/node-mounts-s3 \
@@ -345,7 +357,7 @@ docs: ## generate docs/reference/ from the code
 BENCH ?= All
 bench: $(if $(filter Draw,$(BENCH)),,$(MINIO)/installed) ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
 ifeq ($(BENCH),All)
-	for part in Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Burst Node SDK Holders; do $(MAKE) bench BENCH=$$part || exit; done
+	for part in Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Burst Node SDK Root Holders; do $(MAKE) bench BENCH=$$part || exit; done
 else ifeq ($(BENCH),Draw)
 	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
 else ifeq ($(BENCH),Node)
@@ -360,6 +372,8 @@ else ifeq ($(BENCH),Claims)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad/claims"
 else ifeq ($(BENCH),SDK)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestTheSDKsFirstCommand"
+else ifeq ($(BENCH),Root)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestRootsAreMeasured"
 else ifeq ($(BENCH),Holders)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
 else
@@ -424,7 +438,7 @@ publish: $(RELEASE_TOOLS)/installed
 
 check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and the release scripts (micromamba)
 	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
-	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index kubernetes-programs publish release soak version wine)
+	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,agent-image emulate image/functions.sh image-index kubernetes-programs publish release root-assets root-image soak version wine)
 
 $(KUBERNETES)/installed:     PACKAGES = $(KUBERNETES_PACKAGES)
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
@@ -445,7 +459,7 @@ $(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(MINIO) $(NODEJS) $(RCLONE
 
 # A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
 # .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces tenants upgrade race release
+SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces roots tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
 # At full size, a test on real nodes needs the machine to itself.
 SOAK_ENV    = E2E_JOBS=1

@@ -58,8 +58,8 @@ func startRegistries(t *testing.T) {
 	}
 }
 
-// forwardRegistry serves registryHost on a worker too, which has its own localhost.
-func forwardRegistry(t *testing.T, worker *node.Node) {
+// forwardRegistry serves one of the registries on a worker too, which has its own localhost.
+func forwardRegistry(t *testing.T, worker *node.Node, host string) {
 	t.Helper()
 	network, err := os.Open(worker.Path("/proc/1/ns/net"))
 	must(t, err)
@@ -70,12 +70,12 @@ func forwardRegistry(t *testing.T, worker *node.Node) {
 		runtime.LockOSThread() // never unlocked, so that no other goroutine gets the thread
 		err := unix.Setns(int(network.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
-			listener, err = new(net.ListenConfig).Listen(t.Context(), "tcp", registryHost)
+			listener, err = new(net.ListenConfig).Listen(t.Context(), "tcp", host)
 		}
 		listening <- err
 	}()
 	must(t, <-listening)
-	server := &http.Server{Handler: httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: registryHost}), ReadHeaderTimeout: time.Minute}
+	server := &http.Server{Handler: httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: host}), ReadHeaderTimeout: time.Minute}
 	t.Cleanup(func() { _ = server.Close() })
 	go func() { _ = server.Serve(listener) }()
 }
@@ -130,7 +130,14 @@ func blobDigest(content []byte) string { return fmt.Sprintf("sha256:%x", sha256.
 // pushImage pushes an image of one uncompressed layer.
 func pushImage(t *testing.T, repository, tag string, layer []byte) pushedImage {
 	t.Helper()
-	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%q]}}`, runtime.GOARCH, blobDigest(layer))
+	return pushConfigured(t, repository, tag, layer, "{}")
+}
+
+// pushConfigured is pushImage with the JSON of the image's Env, WorkingDir and so on.
+func pushConfigured(t *testing.T, repository, tag string, layer []byte, settings string) pushedImage {
+	t.Helper()
+	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": %s, "rootfs": {"type": "layers", "diff_ids": [%q]}}`,
+		runtime.GOARCH, settings, blobDigest(layer))
 	return pushManifest(t, repository, tag, blob{"application/vnd.oci.image.config.v1+json", config}, blob{"application/vnd.oci.image.layer.v1.tar", layer})
 }
 

@@ -32,7 +32,7 @@ type sdkWorld struct {
 
 func newSDKWorld(t *testing.T) sdkWorld {
 	w := sdkWorld{userKey: rand.Text()}
-	w.world = newWorld(t, setup{set: []string{"profile=sandboxes", guardClaims}, node: func(o *node.Options) { w.disk = o.Dir }})
+	w.world = newWorld(t, setup{workers: true, set: []string{"profile=sandboxes", guardClaims}, node: func(o *node.Options) { w.disk = o.Dir }})
 	importSandboxd(t, w.Node)
 	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
 	w.offerGVisor(t)
@@ -66,6 +66,12 @@ func (w sdkWorld) python(t *testing.T, pool, args string) string {
 	return w.service.do(t, `cd "$REPOSITORY/test/e2e/testdata/sdk"; POOL=`+pool+` "$`+venvEnv+`/bin/python" `+args)
 }
 
+// pytest runs tests of testdata/sdk.
+func (w sdkWorld) pytest(t *testing.T, pool, args string) {
+	t.Helper()
+	t.Log(w.python(t, pool, "-m pytest -v --tb=short --durations=0 -p no:cacheprovider -W error::UserWarning "+args))
+}
+
 // TestTheSDKsSandboxesHaveTheirUsersMounts runs the tests in testdata/sdk, with the real SDK and sandboxd. Every change
 // runs those of the main features, and `make soak` also those of failures.
 //
@@ -79,7 +85,7 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 		t.Run(c.pool, func(t *testing.T) {
 			w.startPool(t, c.pool, c.class)
 			defer w.unmake(t, "SandboxWarmPool", c.pool)
-			t.Log(w.python(t, c.pool, "-m pytest -v --tb=short -p no:cacheprovider -W error::UserWarning "+soak.Size(c.quick, "")))
+			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_failures.py"))
 		})
 	}
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)

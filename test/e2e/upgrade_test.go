@@ -113,7 +113,7 @@ func (c *upgradeWorld) createSources(t *testing.T) {
 	must(t, os.MkdirAll(w.claim("datasets/mnist"), 0o755))
 	must(t, os.WriteFile(w.claim("datasets/mnist/data"), []byte("digits\n"), 0o644))
 	startRegistries(t)
-	forwardRegistry(t, c.second.Node)
+	forwardRegistry(t, c.second.Node, registryHost)
 	c.tools = pushTools(t, "tools", "1.0")
 	key := c.s3.Key()
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,

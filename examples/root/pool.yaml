@@ -1,0 +1,80 @@
+# Warm Pods that take their root filesystem from a mount, so they serve any image. They already run sandboxd, the SDK's
+# runtime. Other mounts appear beneath /mnt/datalayer.
+apiVersion: extensions.agents.x-k8s.io/v1beta1
+kind: SandboxTemplate
+metadata: {name: any-image, namespace: datalayer-runtimes}
+spec:
+  podTemplate:
+    metadata:
+      labels: {app: any-image, runtime-pools.datalayer.io/node-mount-gateway: "true"}
+    spec:
+      hostUsers: false                # root in the Pod is not root on the node
+      automountServiceAccountToken: false
+      securityContext:
+        runAsUser: 0                  # to install packages: sudo does not work
+        runAsGroup: 0
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - name: copy-sandboxd
+          image: sandboxd:v1.0.12
+          command: [cp, /usr/local/bin/sandboxd, /opt/node-mounts/]
+          volumeMounts:
+            - {name: programs, mountPath: /opt/node-mounts}
+        - name: wait-for-mounts       # prepares the volume "state", derives this Pod's token, and waits until its node can mount
+          image: ghcr.io/datalayer/node-mounts:0.1.0   # the chart's image
+          command: [node-mounts-sandbox, root, init, --]
+          args: [node-mounts-sandbox, runtime, init, --token-key-file=/token/key, --pod-uid=$(POD_UID)]
+          env: [{name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer, readOnly: true}
+            - {name: programs, mountPath: /opt/node-mounts}
+            - {name: state, mountPath: /state}
+            - {name: token-key, mountPath: /token}     # in no other container: it opens every sandbox
+      containers:
+        - name: sandbox
+          image: ghcr.io/datalayer/node-mounts-root:0.1.0   # symlinks into the mount "rootfs"
+          command: [node-mounts-sandbox, root, start, --]
+          args:
+            - node-mounts-sandbox
+            - runtime
+            - start
+            - --dir=/.node-mounts/volumes/programs
+            - --state-dir=/.node-mounts/volumes/state
+            - --
+            - /.node-mounts/volumes/programs/sandboxd
+          readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
+          livenessProbe: {httpGet: {path: /v1/health, port: 8080}, timeoutSeconds: 10, failureThreshold: 6}
+          securityContext:
+            readOnlyRootFilesystem: true               # a write outside the workspace fails, and so is not lost
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [NET_RAW, MKNOD]}     # with NET_RAW, a sandbox could intercept its neighbors' tokens
+          volumeMounts:
+            - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer, readOnly: true}
+            - {name: programs, mountPath: /.node-mounts/volumes/programs, readOnly: true}
+            - {name: state, mountPath: /.node-mounts/volumes/state}
+            - {name: run, mountPath: /run}
+      volumes:
+        - {name: node-mount-gateway, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        - {name: programs, emptyDir: {}}
+        - {name: state, emptyDir: {}}
+        - {name: run, emptyDir: {}}
+        - {name: token-key, secret: {secretName: sandbox-token-key}}
+---
+apiVersion: extensions.agents.x-k8s.io/v1beta1
+kind: SandboxWarmPool
+metadata: {name: any-image, namespace: datalayer-runtimes}
+spec:
+  replicas: 3
+  sandboxTemplateRef: {name: any-image}
+  updateStrategy: {type: Recreate}    # Pods of an old template cannot be handed out
+---
+# As in examples/coding-agent/service.yaml: agent-sandbox's own NetworkPolicy admits only its router.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: any-image, namespace: datalayer-runtimes}
+spec:
+  podSelector: {matchLabels: {app: any-image}}
+  ingress:
+    - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: coding-agent}}}]
+      ports: [{port: 8080}, {port: 9090}]

@@ -1,0 +1,228 @@
+package e2e_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
+)
+
+const (
+	rootPage = "docs/tasks/root.md"
+	// releasedRootImage is the name that examples/root has for it.
+	releasedRootImage = "ghcr.io/datalayer/node-mounts-root:0.1.0"
+
+	rootArchiveEnv = "NODE_MOUNTS_ROOT_ARCHIVE" // file: the root image
+	rootAssetsEnv  = "NODE_MOUNTS_ROOT_ASSETS"  // directory: the images of tools/root-assets
+	// rootRegistry stands in for docker.io/library.
+	rootRegistry = publicRegistryHost + "/library"
+)
+
+// rootRuntime is one of the ways in which the page runs the pool.
+type rootRuntime struct {
+	name string
+	// edits change the example's manifest, as pairs of the old and the new text.
+	edits []string
+}
+
+func rootRuntimes() []rootRuntime {
+	return []rootRuntime{
+		{name: "runc"},
+		{gvisor, []string{"hostUsers: false", "runtimeClassName: " + gvisor, "HostToContainer, readOnly: true", "HostToContainer"}},
+	}
+}
+
+// rootWorld is the cluster at the end of the coding agent's page, with a registry, and the policy of the root's page.
+type rootWorld struct{ sdkWorld }
+
+func newRootWorld(t *testing.T) rootWorld {
+	w := rootWorld{newSDKWorld(t)}
+	startRegistries(t)
+	importRootImage(t, w.Node)
+	w.service.env = append(w.service.env, "REGISTRY="+rootRegistry)
+	for _, commands := range codeBlocks(t, rootPage, "sh") {
+		if strings.Contains(commands, "patch mountpolicy") {
+			w.admin.do(t, strings.ReplaceAll(commands, "docker.io/library", rootRegistry))
+		}
+	}
+	return w
+}
+
+func importRootImage(t *testing.T, n *node.Node) {
+	t.Helper()
+	must(t, n.Import(within(t, 2*time.Minute), os.Getenv(rootArchiveEnv)))
+	repository, version, _ := strings.Cut(os.Getenv(imageEnv), ":")
+	tag(t, n, repository+"-root:"+version, releasedRootImage)
+}
+
+// addNode joins a second node, which has the same images and registry.
+func (w rootWorld) addNode(t *testing.T) *world {
+	t.Helper()
+	second := w.join(t)
+	tag(t, second.Node, os.Getenv(imageEnv), releasedImage)
+	importSandboxd(t, second.Node)
+	importRootImage(t, second.Node)
+	forwardRegistry(t, second.Node, publicRegistryHost)
+	return second
+}
+
+// startRootPool starts the example's pool on one node, until the end of the test. Test nodes have no cluster DNS, so
+// the template names a host itself.
+func (w rootWorld) startRootPool(t *testing.T, name string, runtime rootRuntime, on *node.Node) {
+	t.Helper()
+	const replicas = 2
+	manifest, err := os.ReadFile("../../examples/root/pool.yaml")
+	must(t, err)
+	additions := fmt.Sprintf("      nodeSelector: {kubernetes.io/hostname: %s}\n      hostAliases: [{ip: 192.0.2.7, hostnames: [db.test]}]\n", on.Name())
+	edits := append([]string{"name: any-image", "name: " + name, "replicas: 3", fmt.Sprint("replicas: ", replicas), "    spec:\n", "    spec:\n" + additions}, runtime.edits...)
+	guideUser{w: w.world}.kubectl(t, strings.NewReplacer(edits...).Replace(string(manifest)), "apply", "-f", "-")
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(w.ContainerLogs("sandbox"), lastLines(w.ContainerLogs("driver")))
+		}
+	})
+	w.warmUp(t, name, replicas)
+}
+
+// pushTinyImage pushes busybox, with what makes an image awkward as a root.
+func pushTinyImage(t *testing.T) {
+	t.Helper()
+	program := filepath.Join(programsDir(), "busybox")
+	busybox, err := os.ReadFile(program)
+	must(t, err)
+	applets, err := exec.CommandContext(t.Context(), program, "--list").Output()
+	must(t, err)
+
+	var layer bytes.Buffer
+	archive := tar.NewWriter(&layer)
+	add := func(h tar.Header, content string) {
+		h.Size = int64(len(content))
+		h.Mode = cmp.Or(h.Mode, 0o755)
+		must(t, archive.WriteHeader(&h))
+		_, err := archive.Write([]byte(content))
+		must(t, err)
+	}
+	for _, dir := range strings.Fields("bin etc proc root run run/lock srv srv/app var") {
+		add(tar.Header{Name: dir + "/"}, "")
+	}
+	add(tar.Header{Name: "run/db/", Mode: 0o2775, Uid: 70, Gid: 70}, "")
+	add(tar.Header{Name: "tmp/", Mode: 0o1777}, "")
+	add(tar.Header{Name: "bin/busybox"}, string(busybox))
+	add(tar.Header{Name: "etc/passwd"}, "root:x:0:0::/root:/bin/sh\ndb:x:70:70::/var/db:/bin/sh\n")
+	add(tar.Header{Name: "etc/group"}, "root:x:0:\ndb:x:70:\n")
+	add(tar.Header{Name: "etc/hosts"}, "the image's own\n")
+	add(tar.Header{Name: "srv/app/VERSION"}, "1\n")
+	links := map[string]string{"var/run": "../run", "var/lock": "../run/lock", "etc/mtab": "../proc/mounts"}
+	for _, applet := range strings.Fields(string(applets)) {
+		links["bin/"+applet] = "/bin/busybox"
+	}
+	delete(links, "bin/busybox")
+	for name, target := range links {
+		add(tar.Header{Name: name, Typeflag: tar.TypeSymlink, Linkname: target}, "")
+	}
+	must(t, archive.Flush())
+	pushConfigured(t, "library/tiny", "v1", layer.Bytes(), `{"Env": ["PATH=/opt/bin:/bin", "FLAVOR=tiny"], "WorkingDir": "/srv/app"}`)
+
+	add(tar.Header{Name: "models/"}, "")
+	add(tar.Header{Name: "models/weights"}, "42\n")
+	must(t, archive.Close())
+	pushConfigured(t, "library/models", "v1", layer.Bytes(), `{}`)
+}
+
+// pushAssets pushes the images of tools/root-assets.
+func pushAssets(t *testing.T) {
+	t.Helper()
+	for _, name := range []string{"debian", "musl", "testbed", "packages"} {
+		layer, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), name+".tar"))
+		must(t, err)
+		config, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), name+".json"))
+		must(t, err)
+		pushConfigured(t, "library/"+name, "v1", layer, string(config))
+	}
+}
+
+// TestAMountIsTheRootOfASandbox runs testdata/sdk/test_root.py, with an image of busybox.
+//
+//soak:also roots
+func TestAMountIsTheRootOfASandbox(t *testing.T) {
+	w := newRootWorld(t)
+	pushTinyImage(t)
+	for _, runtime := range rootRuntimes() {
+		t.Run(runtime.name, func(t *testing.T) {
+			w.startRootPool(t, runtime.name, runtime, w.Node)
+			defer w.unmake(t, "SandboxWarmPool", runtime.name)
+			w.pytest(t, runtime.name, "test_root.py "+soak.Size("", "test_root_failures.py"))
+		})
+	}
+}
+
+// TestRootsKeepInstalledSoftware runs testdata/sdk/test_root_software.py on two nodes, with real distributions and
+// package managers. These install from a mounted image, because test nodes reach no package index.
+//
+//soak:only roots
+func TestRootsKeepInstalledSoftware(t *testing.T) {
+	w := newRootWorld(t)
+	second := w.addNode(t)
+	pushAssets(t)
+	for _, runtime := range rootRuntimes() {
+		t.Run(runtime.name, func(t *testing.T) {
+			for name, on := range map[string]*node.Node{runtime.name: w.Node, runtime.name + "-elsewhere": second.Node} {
+				w.startRootPool(t, name, runtime, on)
+				defer w.unmake(t, "SandboxWarmPool", name)
+			}
+			w.pytest(t, runtime.name, "test_root_software.py")
+		})
+	}
+}
+
+// rootTimes is the output of testdata/sdk/root_times.py.
+type rootTimes struct {
+	Cold, First, Further, Resumed                []time.Duration
+	CompileOwn, CompileRoot, TestsOwn, TestsRoot []time.Duration
+}
+
+//soak:only roots
+func TestRootsAreMeasured(t *testing.T) {
+	r := newReport("A workspace as the root filesystem", "make bench BENCH=Root")
+	w := newRootWorld(t)
+	pushAssets(t)
+	r.printf(`
+From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](tasks/root.md) and an image of Debian with
+a conda environment, which the node has. The cold sandbox runs that image itself, with %[1]ssandboxd%[1]s from an init container.
+A node's first use starts [a holder Pod](tasks/mount-a-volume.md#holders), which stays for five minutes after the last.
+The compile is of a C library, and the tests are a Python project's. Milliseconds, the median of alternating turns
+(minimum to maximum).
+`, "`")
+	r.table("Runtime", "Task", "with a root", "in the image's own container", "times as fast")
+	for _, runtime := range rootRuntimes() {
+		w.startRootPool(t, runtime.name, runtime, w.Node)
+		var times rootTimes
+		out := w.python(t, runtime.name, "root_times.py")
+		if err := json.Unmarshal([]byte(out), &times); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		w.unmake(t, "SandboxWarmPool", runtime.name)
+		row := func(task string, ours, own []time.Duration, target string) {
+			r.row(runtime.name, task, spread(ours), spread(own), fmt.Sprintf("%.2f%s", float64(median(own))/float64(median(ours)), target))
+		}
+		row("first command, the node's first use", times.First, times.Cold, "")
+		row("**first command, further uses**", times.Further, times.Cold, " (target: 2)")
+		row("first command, a resumed workspace", times.Resumed, times.Cold, "")
+		row("a compile", times.CompileRoot, times.CompileOwn, "")
+		row("a test run", times.TestsRoot, times.TestsOwn, "")
+		r.compare("From create_sandbox to the first command, "+runtime.name,
+			medianBar("cold sandbox", times.Cold), medianBar("root, first use", times.First), medianBar("root, further uses", times.Further))
+	}
+	t.Logf("\n%s", r)
+	r.write(t, "root", "Any image from one warm pool, on a real node")
+}

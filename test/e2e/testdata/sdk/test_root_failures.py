@@ -1,0 +1,134 @@
+"""What can go wrong with a root, and the changes that its page offers."""
+
+import pytest
+from lab import POOL, claims, get, kubectl, output, until
+from node_mounts import CheckpointNotFoundError, Client, Empty, NodeMountsError, Root, Workspace, WorkspaceBusyError
+from roots import applied, cold_pool, create, pod_template, root_of, start_daemon
+
+
+def restarts(pod):
+    return get("pod", pod)["status"]["containerStatuses"][0]["restartCount"]
+
+
+def test_a_root_without_programs_is_rewound(sandboxes, ada):
+    sandbox = create(sandboxes, ada, root_of(ada))
+    output(sandbox, "echo work >file")
+    good = sandbox.checkpoint()
+    start_daemon(sandbox)
+    sandbox.commands.run("rm -rf $NODE_MOUNTS_ROOT/* $NODE_MOUNTS_ROOT/.n*")
+    sandbox.rewind(good)
+    assert output(sandbox, "cat file; grep -c db.test /etc/hosts") == "work\n1"
+
+
+def test_a_rewind_does_not_move_if_that_would_lose_something(sandboxes, ada):
+    sandbox = create(sandboxes, ada, root_of(ada, keep_last=3), Empty("scratch", size="64Mi"))
+    output(sandbox, "echo only copy >/mnt/datalayer/scratch/file; echo 1 >state")
+    first = sandbox.checkpoint()
+    output(sandbox, "echo 2 >state")
+    second = sandbox.checkpoint()
+    start_daemon(sandbox)
+    pod = sandbox.get_pod_name()
+    with pytest.raises(WorkspaceBusyError, match="sleep.*the copy at scratch"):
+        sandbox.rewind(second)
+    sandbox.unmount("scratch")
+    with pytest.raises(WorkspaceBusyError, match="the copy at scratch"):
+        sandbox.rewind(second)
+    Client(policy="coding-agent", namespace=sandbox.namespace).discard(sandbox, "scratch", user=ada.name)
+    with pytest.raises(WorkspaceBusyError, match="could displace"):
+        sandbox.rewind(first)
+    with pytest.raises(CheckpointNotFoundError):
+        sandbox.rewind(1000)
+
+    output(sandbox, "killall sleep")
+    until(lambda: "sleep" not in output(sandbox, "ps -o comm"))
+    sandbox.rewind(first)
+    assert output(sandbox, "cat state /etc/hostname") == f"1\n{pod}"
+
+
+def test_a_rewind_moves_although_the_pool_is_empty(sandboxes, ada):
+    with cold_pool("empty", pod_template()) as pool:
+        sandbox = create(sandboxes, ada, root_of(ada), pool=pool)
+        good = sandbox.checkpoint("nothing yet")
+        output(sandbox, "touch mistake /run/old-pod")
+        start_daemon(sandbox)
+        sandbox.rewind(good)
+        assert output(sandbox, "ls . /run") == ".:\nVERSION\n\n/run:\ndb\nlock"
+        sandbox.terminate()
+
+
+def test_a_root_survives_a_restart_of_the_container_and_an_eviction(sandboxes, ada):
+    sandbox = create(sandboxes, ada, root_of(ada))
+    pod = sandbox.get_pod_name()
+    output(sandbox, "echo work >file; rm /etc/hostname")
+    with pytest.raises(RuntimeError):
+        sandbox.commands.run("killall -9 sandboxd; sleep 100")
+    until(lambda: restarts(pod) == 1)
+    assert output(sandbox, "cat file; grep -c db.test /etc/hosts; test ! -e /etc/hostname", timeout=180) == "work\n1"
+    output(sandbox, "echo temporary >/tmp/file")
+    kubectl("delete", "pod", pod)
+    assert output(sandbox, "cat file /tmp/file; echo $FLAVOR; grep -c db.test /etc/hosts", timeout=180) == "work\ntemporary\ntiny\n1"
+
+
+def test_another_user_gets_a_fork_with_the_images_owners(sandboxes, ada):
+    origin = create(sandboxes, ada, root_of(ada))
+    output(origin, "echo root >/etc/sudoers; chmod 440 /etc/sudoers")
+    snapshot = Client(policy="coding-agent", namespace=origin.namespace).snapshot(origin, "rootfs", user=ada.name)
+    template = pod_template()
+    template["spec"]["securityContext"] |= {"runAsUser": 70, "runAsGroup": 70}
+    with cold_pool("db", template) as pool:
+        fork = create(sandboxes, ada, Root(snapshot=snapshot.name), pool=pool)
+        assert (
+            output(fork, "id -un; echo $HOME; stat -c %U /etc/sudoers; touch /workspace/a /tmp/a")
+            == "db\n/var/db\nroot"
+        )
+        assert "Permission denied" in fork.commands.run("cat /etc/sudoers").stderr
+        fork.terminate()
+
+
+def test_what_is_no_root_is_refused(sandboxes, ada):
+    with pytest.raises(NodeMountsError, match="(?s)WorkdirUnusable.*/bin/sh"):
+        create(sandboxes, ada, Workspace("rootfs", f"{ada.name}-empty", size="64Mi"))
+    template = pod_template()
+    template["spec"]["containers"][0]["image"] = "docker.io/datalayer/node-mounts-sandbox:test"
+    container = template["spec"]["containers"][0]
+    container["command"] = ["/.node-mounts/volumes/programs/node-mounts-sandbox", *container.pop("args")[1:]]
+    with cold_pool("plain", template) as pool, pytest.raises(NodeMountsError, match="RootUnusable.*the root image"):
+        create(sandboxes, ada, root_of(ada), pool=pool)
+    assert claims() == []
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        (lambda c: c["securityContext"].pop("readOnlyRootFilesystem"), "readOnlyRootFilesystem: true"),
+        (lambda c: c["volumeMounts"].append({"name": "run", "mountPath": "/etc/settings"}), "would hide the volume"),
+    ],
+)
+def test_a_template_that_could_lose_files_does_not_start(change, message):
+    pod = pod_template() | {"apiVersion": "v1", "kind": "Pod"}
+    pod["metadata"]["name"] = name = f"{POOL}-{message.split()[0].strip(':').lower()}"
+    change(pod["spec"]["containers"][0])
+    with applied(pod):
+        until(lambda: message in str(get("pod", name)["status"]))
+
+
+def test_a_pod_without_the_sdk_gets_its_root_and_a_token(ada):
+    pod = pod_template() | {"apiVersion": "v1", "kind": "Pod"}
+    pod["metadata"]["name"] = name = f"{POOL}-no-sdk"
+    spec = pod["spec"]
+    container = spec["containers"][0]
+    del (
+        spec["initContainers"][0],
+        spec["initContainers"][0]["args"],
+        container["readinessProbe"],
+        container["livenessProbe"],
+    )
+    container["args"] = ["node-mounts-sandbox", "exec", "--", "sh", "-c", "echo started in $PWD; exec sleep 1000"]
+    spec |= {"automountServiceAccountToken": True, "terminationGracePeriodSeconds": 600}
+    with applied(pod):
+        kubectl("wait", "--for=condition=Ready", "--timeout=3m", f"pod/{name}")
+        mounts = Client(policy="coding-agent", namespace=get("pod", name)["metadata"]["namespace"])
+        mounts.mount(name, root_of(ada), user=ada.name)
+        until(lambda: "started in /srv/app" in kubectl("logs", name))
+        kubectl("exec", name, "--", "test", "-s", "/var/run/secrets/kubernetes.io/serviceaccount/token")
+        kubectl("delete", "pod", name, "--timeout=3m")  # so SIGTERM has reached the application
