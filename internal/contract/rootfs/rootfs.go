@@ -34,7 +34,7 @@ type Config struct {
 }
 
 // Directories returns the top-level directories that the released root image links into the mount. The init layer has
-// those that an image lacks, because mkdir(2) cannot create a directory through a dangling symlink.
+// most of those that an image lacks, because mkdir(2) cannot create a directory through a dangling symlink.
 func Directories() []string {
 	return []string{
 		// Those of the Filesystem Hierarchy Standard, apart from /mnt and the container's own /dev, /proc, /run and /sys.

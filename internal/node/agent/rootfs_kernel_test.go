@@ -30,7 +30,7 @@ func rootOf(digest string) grant.Mount {
 func holdSystem(t *testing.T, p *agenttest.Pod) grant.Mount {
 	t.Helper()
 	m := rootOf(p.N.PutImage(imageSettings))
-	dir := newVolume(t, p.N, "etc/passwd", "etc/hosts", "usr/bin/tool", "var/log/boot", "dev/console")
+	dir := newVolume(t, p.N, "etc/passwd", "etc/hosts", "etc/apt/apt.conf.d/own", "usr/bin/tool", "var/log/boot", "dev/console")
 	must(t, errors.Join(os.Symlink("usr/bin", dir+"/bin"), os.Symlink("../run", dir+"/var/run"), os.Chown(dir+"/etc", 0, 42)))
 	p.NewHolder("holder", m).Start(dir)
 	return m
@@ -52,6 +52,10 @@ func mustHaveInitLayer(t *testing.T, p *agenttest.Pod) {
 	}
 	wantOwners(p, "rootfs/etc", "0:42", "rootfs/workspace", "0:0")
 	mustRead(p, "rootfs/etc/passwd", "etc/passwd")
+	if settings, err := os.ReadDir(inRoot(p, "etc/apt/apt.conf.d")); len(settings) != 2 {
+		t.Errorf("apt has the settings %v, %v", settings, err)
+	}
+	absent(t, inRoot(p, "lib32"))
 }
 
 func TestARootHasItsInitLayerInEveryPodAndNeverSavesIt(t *testing.T) {

@@ -14,17 +14,31 @@ import (
 	"runtime"
 
 	"github.com/opencontainers/go-digest"
-	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 )
 
+// An image's author chooses its blobs, and the node agent's memory is shared by all tenants. So lists are decoded into
+// arrays, which drop further items: a slice could take sixty times the size of its JSON.
 const (
-	// maxBlob limits a manifest or a configuration, in bytes. Registries accept no larger manifest.
-	maxBlob = 4 << 20
-	// maxBlobs limits how many of them are read for one image, whose author chooses how its indexes are nested.
+	// maxBlob limits a manifest or a configuration, in bytes.
+	maxBlob = 1 << 20
+	// maxBlobs limits how many of them are read for one image, whose indexes may be nested.
 	maxBlobs = 16
+	// maxManifests is how many entries of an index are considered. Official images have about 20.
+	maxManifests = 128
+	// maxVariables and maxSettings limit the ENV by its items, and with the WORKDIR by its bytes.
+	maxVariables, maxSettings = 1024, 128 << 10
 )
+
+// descriptor is the part of an OCI descriptor that has no list or map.
+type descriptor struct {
+	Digest   digest.Digest `json:"digest"`
+	Platform *struct {
+		OS           string `json:"os"`
+		Architecture string `json:"architecture"`
+	} `json:"platform"`
+}
 
 // ErrNotFound means that no content store has a part of the image.
 var ErrNotFound = errors.New("no content store has it")
@@ -41,12 +55,26 @@ func (s ContentStores) Config(imageDigest string) (rootfs.Config, error) {
 		return rootfs.Config{}, err
 	}
 	var image struct {
-		Config rootfs.Config `json:"config"`
+		Config struct {
+			Env        [maxVariables + 1]string
+			WorkingDir string
+		} `json:"config"`
 	}
 	if err := s.decode(configDigest, &image); err != nil {
 		return rootfs.Config{}, fmt.Errorf("reading the configuration: %w", err)
 	}
-	return image.Config, nil
+	config := rootfs.Config{WorkingDir: image.Config.WorkingDir}
+	size := len(config.WorkingDir)
+	for _, item := range image.Config.Env {
+		if item != "" {
+			config.Env = append(config.Env, item)
+			size += len(item)
+		}
+	}
+	if len(config.Env) > maxVariables || size > maxSettings {
+		return rootfs.Config{}, fmt.Errorf("its ENV has more than %d variables or %d bytes", maxVariables, maxSettings)
+	}
+	return config, nil
 }
 
 // findConfig follows indexes to the manifest that the container runtime has pulled. It pulls only that of the node's
@@ -56,8 +84,8 @@ func (s ContentStores) findConfig(top digest.Digest) (digest.Digest, error) {
 	for read := 0; len(candidates) > 0 && read < maxBlobs; read++ {
 		// Docker's manifests and manifest lists have the same fields.
 		var manifestOrIndex struct {
-			Config    ocispec.Descriptor   `json:"config"`
-			Manifests []ocispec.Descriptor `json:"manifests"`
+			Config    descriptor               `json:"config"`
+			Manifests [maxManifests]descriptor `json:"manifests"`
 		}
 		err := s.decode(candidates[0], &manifestOrIndex)
 		if err != nil && !errors.Is(err, ErrNotFound) {
@@ -66,16 +94,17 @@ func (s ContentStores) findConfig(top digest.Digest) (digest.Digest, error) {
 		if manifestOrIndex.Config.Digest != "" {
 			return manifestOrIndex.Config.Digest, nil
 		}
-		candidates = append(forThisNode(manifestOrIndex.Manifests), candidates[1:]...)
+		candidates = append(forThisNode(manifestOrIndex.Manifests[:]), candidates[1:]...)
 	}
 	return "", fmt.Errorf("reading the manifest for linux/%s: %w", runtime.GOARCH, ErrNotFound)
 }
 
 // forThisNode returns the manifests of this node's architecture, and then those that name no platform.
-func forThisNode(manifests []ocispec.Descriptor) []digest.Digest {
+func forThisNode(manifests []descriptor) []digest.Digest {
 	var matching, generic []digest.Digest
 	for _, m := range manifests {
 		switch {
+		case m.Digest == "": // the rest of the array
 		case m.Platform == nil:
 			generic = append(generic, m.Digest)
 		case m.Platform.OS == "linux" && m.Platform.Architecture == runtime.GOARCH:
@@ -91,7 +120,7 @@ func (s ContentStores) decode(d digest.Digest, into any) error {
 		return fmt.Errorf("checking a digest: %w", err)
 	}
 	for _, store := range s {
-		blob, err := readBlob(filepath.Join(store, ocispec.ImageBlobsDir, d.Algorithm().String(), d.Encoded()))
+		blob, err := readBlob(filepath.Join(store, "blobs", d.Algorithm().String(), d.Encoded()))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}

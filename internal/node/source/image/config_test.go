@@ -87,3 +87,21 @@ func TestAnImageCannotMakeTheAgentReadOtherFilesOrWithoutEnd(t *testing.T) {
 		}
 	}
 }
+
+func TestAnImageCannotMakeTheAgentUseMuchMemoryOrDisk(t *testing.T) {
+	s := store{t, t.TempDir()}
+	zeros := "0" + strings.Repeat(",0", 500_000)
+	for name, top := range map[string]string{
+		"many manifests":  s.put(`{"manifests": [%s]}`, zeros),
+		"many variables":  s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Env": [%s]}}`, zeros)),
+		"a long variable": s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Env": ["A=%s"]}}`, zeros)),
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := image.ContentStores{s.dir}.Config(top)
+		runtime.ReadMemStats(&after)
+		if allocated := after.TotalAlloc - before.TotalAlloc; err == nil || allocated > 8<<20 {
+			t.Errorf("an image with %s has taken %d bytes, and the error is %v", name, allocated, err)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"strings"
 	"syscall"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -36,7 +37,7 @@ func (l InitLayer) Write(dir, imageDir string) error {
 	defer layer.Close()
 
 	w := layerWriter{InitLayer: l, image: image, layer: layer}
-	for _, step := range []func() error{w.addConfig, w.addDirectories, w.linkPodFiles, w.linkKernelFilesystems, w.linkRun} {
+	for _, step := range []func() error{w.addConfig, w.addDirectories, w.linkPodFiles, w.linkKernelFilesystems, w.linkRun, w.configureAPT} {
 		if err := step(); err != nil {
 			return err
 		}
@@ -51,15 +52,21 @@ type layerWriter struct {
 
 func (w layerWriter) addConfig() error {
 	config, _ := json.MarshalIndent(w.Config, "", "  ") // cannot fail
-	if err := w.layer.WriteFile(rootfs.ConfigName, config, 0o644); err != nil {
-		return err
-	}
-	return w.layer.Chmod(rootfs.ConfigName, 0o644) // regardless of the umask
+	return w.writeFile(rootfs.ConfigName, config)
+}
+
+// hasMergedUsr reports whether the image's /bin is a symlink into /usr, as in most distributions since about 2020.
+func (w layerWriter) hasMergedUsr() bool {
+	_, err := w.image.Readlink("bin")
+	return err == nil
 }
 
 // addDirectories gives a target to each symlink of the root image.
 func (w layerWriter) addDirectories() error {
 	for _, name := range rootfs.Directories() {
+		if strings.HasPrefix(name, "lib") && w.hasMergedUsr() {
+			continue // /lib32 and its like must be symlinks there, which their packages create
+		}
 		_, err := w.image.Lstat(name)
 		if errors.Is(err, fs.ErrNotExist) {
 			mode := fs.FileMode(0o755)
@@ -121,12 +128,33 @@ func (w layerWriter) linkRun() error {
 	return nil
 }
 
-// extend makes sure that the layer has one of rootfs.Directories, unless the image has something else of that name. It
+// aptSettings make dpkg work on the mount's own path. Debian's base-files and systemd refuse to be installed or upgraded
+// unless /bin leads to usr/bin, and check that beneath this directory. Every dpkg with a merged /usr has both options.
+const aptSettings = `// Added by Node Mounts, because the directories of "/" are symlinks into this one.
+DPkg::Options { "--instdir=` + rootfs.Path + `"; "--force-script-chrootless"; };
+`
+
+func (w layerWriter) configureAPT() error {
+	if !w.hasMergedUsr() {
+		return nil
+	}
+	for _, dir := range []string{"etc/apt", "etc/apt/apt.conf.d"} {
+		if isDir, err := w.extend(dir); err != nil || !isDir {
+			return err
+		}
+	}
+	return w.writeFile("etc/apt/apt.conf.d/node-mounts", []byte(aptSettings))
+}
+
+// extend gives the layer a directory that the image has, and reports whether the layer has one of that name now. It
 // gets the attributes of the image's, because an overlay shows those of the topmost layer.
 func (w layerWriter) extend(name string) (isDir bool, err error) {
+	if _, err := w.layer.Lstat(name); err == nil {
+		return true, nil // addDirectories has created it
+	}
 	info, err := w.image.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return true, nil // addDirectories has created it
+		return false, nil
 	}
 	if err != nil || !info.IsDir() {
 		return false, err
@@ -143,4 +171,11 @@ func (w layerWriter) mkdir(name string, mode fs.FileMode, owner grant.Owner) err
 		return err
 	}
 	return w.layer.Chmod(name, mode)
+}
+
+func (w layerWriter) writeFile(name string, content []byte) error {
+	if err := w.layer.WriteFile(name, content, 0o644); err != nil {
+		return err
+	}
+	return w.layer.Chmod(name, 0o644) // regardless of the umask
 }
