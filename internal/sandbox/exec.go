@@ -72,10 +72,8 @@ func prepareStart(w waiter) (dir string, err error) {
 		if err != nil {
 			return "", err
 		}
-		warn(w.log, r.findUnlinked())
-		if dir, err = r.startDir(); err != nil {
-			return "", err
-		}
+		warn(w.log, findUnlinked())
+		dir = r.startDir(w.log)
 	}
 	if home := os.Getenv("HOME"); isInTargets(home, w.volume, w.targets) {
 		return home, nil

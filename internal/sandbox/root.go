@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -205,16 +206,18 @@ func (r root) workingDir() string {
 }
 
 // startDir returns the path by which commands enter the workingDir. Like a container runtime, it creates a missing one.
-func (r root) startDir() (string, error) {
+// If that fails, they start in "/" with a warning, so that one of them can repair it.
+func (r root) startDir(log io.Writer) string {
 	dir := r.workingDir()
 	inMount := filepath.Join(rootfs.Path, dir)
 	if err := os.MkdirAll(inMount, 0o755); err != nil {
-		return "", fmt.Errorf("create the image's WORKDIR: %w", err)
+		warn(log, cmdline.WithHint(fmt.Errorf("starting in /, because the image's WORKDIR is unusable: %w", err), "make "+dir+" a directory again"))
+		return "/"
 	}
 	if !isLinked(topOf(dir)) { // findUnlinked reports that
-		return inMount, nil
+		return inMount
 	}
-	return dir, nil
+	return dir
 }
 
 // topOf returns the first name of an absolute path.
@@ -229,9 +232,31 @@ func isLinked(name string) bool {
 	return err == nil
 }
 
+// filesView tells the SDK's client how to turn the image's paths into those of sandboxd, whose "/" is the mount.
+type filesView struct {
+	// WorkingDir is where relative paths start.
+	WorkingDir string `json:"workingDir"`
+	// Reachable are the directories and files that are the same for sandboxd and for commands.
+	Reachable []string `json:"reachable"`
+}
+
+func (r root) filesView() (filesView, error) {
+	entries, err := os.ReadDir("/")
+	if err != nil {
+		return filesView{}, fmt.Errorf("list the root image: %w", err)
+	}
+	view := filesView{WorkingDir: r.workingDir(), Reachable: []string{rootfs.Path}}
+	for _, entry := range entries {
+		if entry.Type() == fs.ModeSymlink {
+			view.Reachable = append(view.Reachable, "/"+entry.Name())
+		}
+	}
+	return view, nil
+}
+
 // findUnlinked returns an error that names what the mount has at its top level, and the container does not have in "/".
 // It returns nil if nothing of that matters.
-func (r root) findUnlinked() error {
+func findUnlinked() error {
 	entries, err := os.ReadDir(rootfs.Path)
 	if err != nil {
 		return fmt.Errorf("list the root: %w", err)
@@ -239,7 +264,7 @@ func (r root) findUnlinked() error {
 	var addable, paths []string
 	for _, entry := range entries {
 		name := entry.Name()
-		if isLinked(name) || !r.needsLink(entry) {
+		if isLinked(name) || !needsLink(name) {
 			continue
 		}
 		paths = append(paths, "/"+name)
@@ -257,17 +282,17 @@ func (r root) findUnlinked() error {
 	return cmdline.WithHint(fmt.Errorf("the pool's image lacks %s, which can be reached only beneath %s", strings.Join(paths, ", "), rootfs.Path), hint)
 }
 
-// needsLink reports whether a program could miss a top-level entry of the mount.
-func (r root) needsLink(entry fs.DirEntry) bool {
-	switch entry.Name() {
+// needsLink reports whether a program could miss a top-level entry of the mount. That includes an empty directory, which
+// an image has so that something can be written there.
+func needsLink(name string) bool {
+	switch name {
 	case "dev", "proc", "run", "sys": // the container has its own
 		return false
-	case rootfs.ConfigName, ".dockerenv":
+	case rootfs.ConfigName, ".dockerenv", "lost+found":
 		return false
-	case topOf(r.workingDir()):
-		return true
+	case "mnt": // the container's has only the gateway volume
+		content, _ := os.ReadDir(filepath.Join(rootfs.Path, name)) // it may be no directory
+		return len(content) > 0
 	}
-	content, err := os.ReadDir(filepath.Join(rootfs.Path, entry.Name()))
-	isEmptyDirectory := err == nil && len(content) == 0
-	return !isEmptyDirectory
+	return !strings.HasSuffix(name, ".usr-is-merged") // Ubuntu has these for dpkg's bookkeeping
 }

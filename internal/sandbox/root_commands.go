@@ -79,11 +79,10 @@ func newRootCheck() *cobra.Command {
 entries that the container's "/" lacks, and the remedy.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			r, err := openRoot()
-			if err != nil {
+			if _, err := openRoot(); err != nil {
 				return err
 			}
-			if unlinked := r.findUnlinked(); unlinked != nil {
+			if unlinked := findUnlinked(); unlinked != nil {
 				fmt.Fprintf(cmd.OutOrStdout(), "%s\n%s\n", cmdline.Sanitize(unlinked.Error()), cmdline.Hint(unlinked))
 			}
 			return nil

@@ -96,9 +96,9 @@ func completeOnceMounted(ctx context.Context, volume string, log io.Writer) {
 		if !slices.Contains(status.Mounted, rootfs.Target) {
 			continue
 		}
-		r, err := openRoot()
+		_, err := openRoot()
 		if err == nil {
-			warn(log, r.findUnlinked())
+			warn(log, findUnlinked())
 			return
 		}
 		if err.Error() != logged {

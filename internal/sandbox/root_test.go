@@ -183,7 +183,11 @@ func TestACommandInARootGetsTheImagesVariablesUnlessItHasItsOwn(t *testing.T) {
 	waiting.exits(0, "/srv/missing /home/admin /opt/bin:/bin a=b\n")
 	c.command(show, []string{"FLAVOR=pod", "PATH=/bin"}).exits(0, "/srv/missing /home/admin /bin pod\n")
 	c.command(show, nil, "--keep=HOME", "--chdir=..").exits(0, "/srv /root /opt/bin:/bin a=b\n")
-	c.command("", nil).exits(0, "/srv/missing")
+	c.command("", nil).exits(0, `{"workingDir":"/srv/missing","reachable":["/mnt/datalayer/rootfs","/app",`)
+
+	c.command("cd /srv; rmdir missing; ln -s gone missing", nil).exits(0, "")
+	c.command("pwd; rm /srv/missing", nil).exits(0, "make /srv/missing a directory again\n/\n")
+	c.command("pwd", nil).exits(0, "/srv/missing\n")
 
 	must(t, os.Remove(filepath.Join(c.dir, rootfs.Path, rootfs.ConfigName)))
 	c.command(show, nil).exits(1, "is not a writable copy of an image")
@@ -192,7 +196,7 @@ func TestACommandInARootGetsTheImagesVariablesUnlessItHasItsOwn(t *testing.T) {
 func TestTheLineThatTheCheckPrintsAddsWhatTheRootImageLacks(t *testing.T) {
 	c := newRootContainer(t)
 	c.mount(rootfs.Config{WorkingDir: "/project"}, "models/weights", "start.sh", ".dockerenv")
-	must(t, errors.Join(os.Mkdir(c.dir+rootfs.Path+"/project", 0o755), os.Mkdir(c.dir+rootfs.Path+"/empty", 0o755)))
+	must(t, errors.Join(os.Mkdir(c.dir+rootfs.Path+"/project", 0o755), os.Mkdir(c.dir+rootfs.Path+"/bin.usr-is-merged", 0o755)))
 	c.makeReadOnly()
 	c.start(nil, "root", "check").exits(0, `RUN ["node-mounts-sandbox","root","add","models","project","start.sh"]`)
 	c.command("pwd", nil).exits(0, rootfs.Path+"/project\n")

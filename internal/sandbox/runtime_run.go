@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -33,6 +34,7 @@ type runtimeCommand struct {
 	chdir            string
 	keep             []string
 	marker           string // shows the client that the command has not run, and may be sent again
+	stdout, stderr   io.Writer
 }
 
 func newRuntimeRun(o *options) *cobra.Command {
@@ -48,7 +50,7 @@ cannot be one. sandboxd's files are confined to the mount --workdir. If $HOME is
 volume but not mounted, a scratch directory replaces it.
 
 In the root image, the command gets the ENV of the root's image. If the root is the
-workdir, it starts in that image's WORKDIR, which an empty command prints.`,
+workdir, it starts in that image's WORKDIR.`,
 		// This replaces the check of --volume, which `runtime start` has made.
 		PersistentPreRunE: func(*cobra.Command, []string) error {
 			o.terminationLog = os.DevNull // the container continues
@@ -61,7 +63,9 @@ workdir, it starts in that image's WORKDIR, which an empty command prints.`,
 		},
 		RunE: func(cmd *cobra.Command, targets []string) error {
 			c.targets = targets
-			return c.run(os.Getenv(commandVariable), cmd.OutOrStdout())
+			c.stdout = cmd.OutOrStdout()
+			c.stderr = cmd.ErrOrStderr()
+			return c.run(os.Getenv(commandVariable))
 		},
 	}
 	f := cmd.Flags()
@@ -72,9 +76,8 @@ workdir, it starts in that image's WORKDIR, which an empty command prints.`,
 	return cmd
 }
 
-// run replaces this process with a shell. An empty script only prepares for a call for files, and prints the directory
-// that such a call's relative paths are meant to start from, unless that is the top of the workdir.
-func (c runtimeCommand) run(script string, stdout io.Writer) error {
+// run replaces this process with a shell. An empty script only prepares for a call for files.
+func (c runtimeCommand) run(script string) error {
 	if isRootContainer() {
 		c.targets = append(c.targets, rootfs.Target)
 	}
@@ -92,7 +95,7 @@ func (c runtimeCommand) run(script string, stdout io.Writer) error {
 			return err
 		}
 		if c.workdir == rootfs.Target {
-			return c.runInWorkingDir(r, script, status, stdout)
+			return c.runInWorkingDir(r, script, status)
 		}
 	}
 	if script == "" {
@@ -101,17 +104,16 @@ func (c runtimeCommand) run(script string, stdout io.Writer) error {
 	return c.exec(script, dir, status)
 }
 
-// runInWorkingDir is the end of run if the root is the workdir.
-func (c runtimeCommand) runInWorkingDir(r root, script string, status statusfile.Status, stdout io.Writer) error {
-	dir, err := r.startDir()
+// runInWorkingDir is the end of run if the root is the workdir. For an empty script, it prints the filesView.
+func (c runtimeCommand) runInWorkingDir(r root, script string, status statusfile.Status) error {
+	if script != "" {
+		return c.exec(script, r.startDir(c.stderr), status)
+	}
+	view, err := r.filesView()
 	if err != nil {
 		return err
 	}
-	if script == "" {
-		_, err := fmt.Fprint(stdout, r.workingDir())
-		return err
-	}
-	return c.exec(script, dir, status)
+	return json.NewEncoder(c.stdout).Encode(view)
 }
 
 // prepareWorkdir confines sandboxd's files to the workdir, and returns its path.

@@ -30,6 +30,7 @@ from node_mounts import (
     Image,
     InvalidArgumentError,
     NodeMountsError,
+    Root,
     Secret,
     Snapshot,
     Workspace,
@@ -418,6 +419,12 @@ INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
     (lambda w: w.client.snapshot(w.pod, "a", ttl=WRONG), "ttl", "timedelta"),
     (lambda w: w.client.snapshot(w.pod, "a", ttl=timedelta(0)), "ttl", "greater than or equal to 1"),
     (lambda w: w.client.fork(Snapshot("a", "other", "a", 1), w.pod), "snapshot", "its own namespace"),
+    (lambda w: w.mount(Root()), "image", "an image or a snapshot"),
+    (lambda w: w.mount(Root("ada-env", size="1Gi")), "image", "needs its image or snapshot too"),
+    (lambda w: w.mount(Root(image="python", snapshot="deps")), None, "either an image or a snapshot"),
+    (lambda w: w.mount(Root("ada-env", git=URL)), "git", "a writable copy of an image"),
+    (lambda w: w.mount(Root(image="python", keep_last=3)), "keep_last", "only a root with a name"),
+    (lambda w: w.mount(Root("python:3.13")), "name", "image="),
 ]
 
 

@@ -320,8 +320,12 @@ def Root(
     """
     if image is not None and snapshot is not None:
         raise invalid_argument(None, "a root has either an image or a snapshot", ROOT_TARGET)
-    if unknown := options.keys() & {"git", "empty", "read_only", "allow_exec"}:
-        raise invalid_argument(min(unknown), "a root is a writable copy of an image", ROOT_TARGET, "Omit it.")
+    if conflicting := options.keys() & {"git", "empty", "read_only", "allow_exec"}:
+        raise invalid_argument(min(conflicting), "a root is a writable copy of an image", ROOT_TARGET, "Omit it.")
+    if name is None and (of_workspace := options.keys() - {"owner"}):
+        raise invalid_argument(min(of_workspace), "only a root with a name has this option", ROOT_TARGET, "Name it.")
+    if isinstance(name, str) and not set(name).isdisjoint(":/"):
+        raise invalid_argument("name", "this is the name of a workspace", ROOT_TARGET, "Pass an image as image=.")
     if name is not None and size is not None and image is None and snapshot is None:
         # It would create an empty workspace, which no later call could give an image.
         raise invalid_argument("image", "a root with a size needs its image or snapshot too", ROOT_TARGET)

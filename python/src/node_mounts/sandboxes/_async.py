@@ -79,13 +79,9 @@ class AsyncSandbox(SdkSandbox):
 
     def _bind(self, claims: Claims, session: Session) -> None:
         self._claims = claims
-        self._runtime.session = session
+        self._session = self._runtime.session = session
         self._runtime.token_key = claims.token_key
         self._is_bound = True
-
-    @property
-    def _session(self) -> Session:
-        return self._runtime.session
 
     @property
     def commands(self) -> AsyncCommandExecutor:

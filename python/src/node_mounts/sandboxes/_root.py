@@ -2,16 +2,16 @@
 
 import time
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from .._api import CLAIMS, SANDBOXES, WORKSPACES, Api, unless_not_found
 from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, mount_error
-from .._mounts import ROOT_TARGET
+from .._mounts import ROOT_TARGET, Mount
 from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
 from ._request import CALL_LABEL, WORKDIR_LABEL, digest
 from ._runtime import PROGRAM_VARIABLE, Runtime
-from ._session import Session, bindings_of, find_checkpoint
+from ._session import bindings_of, find_checkpoint
 
 # How long the check of a root that is mounted waits for its shell.
 CHECK_TIMEOUT = 30
@@ -19,8 +19,13 @@ CHECK_TIMEOUT = 30
 LIST_TIMEOUT = 10
 # The default of a Workspace's spec.history.keepLast.
 KEEP_LAST = 100
-# agent-sandbox may record a claim's Sandbox in this label.
-ASSIGNED_LABEL = "agents.x-k8s.io/sandbox-name"
+# How long a move may wait for its new Pod, even after the call's timeout: without one, the sandbox has ended.
+CONTINUE_TIMEOUT = 180
+# agent-sandbox records a claim's Sandbox in this label, or in an annotation of this domain.
+AGENT_SANDBOX = "agents.x-k8s.io/"
+ASSIGNED_LABEL = AGENT_SANDBOX + "sandbox-name"
+# The mountPaths of the volumes that hold nothing to keep.
+SCRATCH_VOLUMES = ("/run", "/dev/shm", "/.node-mounts/volumes/state", "/mnt/datalayer")
 
 
 async def check_root(runtime: Runtime) -> None:
@@ -95,8 +100,8 @@ class RootRewind:
         if copies := await self._call().copies(session.claim, session.user):
             return f"the copy at {copies[0].target} would end with its Pod"
         sandbox = await api.get(SANDBOXES, session.claim.namespace, claim["status"]["sandbox"]["name"])
-        if sandbox["spec"].get("volumeClaimTemplates"):
-            return "its PersistentVolumeClaims would end with it"
+        if volume := _find_own_volume(sandbox):
+            return f"its volume {volume} would end with its Pod"
         return None
 
     async def _find_risk_to(self, checkpoint: Checkpoint | int, workspace: str) -> str | None:
@@ -113,32 +118,67 @@ class RootRewind:
         return None
 
     async def _move(self, claim: Json, checkpoint: Checkpoint | int, workspace: str) -> Rewound:
+        mounts = await self._session.mounts_in_place(self._remaining())
+        outcome = "Unless checkpoints() shows the rewind, it has not happened."
         try:
-            await self._session.delete_claim(self._remaining())
-            await self._session.until_saved(self._remaining())
-            try:
-                rewound = await self._call().history.rewind(workspace, checkpoint, self._session.user)
-            except NodeMountsError:
-                await self._continue_in_another_pod(claim)  # with the files as they were
-                raise
-            await self._continue_in_another_pod(claim)
+            with self._runtime.moving():
+                await self._end_pod(claim)
+                try:
+                    rewound = await self._call().history.rewind(workspace, checkpoint, self._session.user)
+                except NodeMountsError:
+                    await self._continue_in_another_pod(claim, mounts)  # with the files as they were
+                    raise
+                outcome = f"The rewind has happened. A rewind to the checkpoint {rewound.previous.number} undoes it."
+                await self._continue_in_another_pod(claim, mounts)
+            await self._runtime.prepare()
         except BaseException as error:
-            error.add_note("The sandbox's Pod has ended. If commands fail, create_sandbox() continues its workspaces.")
+            error.add_note(f"{outcome} If the sandbox has ended, create_sandbox() continues its workspaces.")
             raise
         return rewound
 
-    async def _continue_in_another_pod(self, claim: Json) -> None:
-        """Creates the claim again, with its expiry, and gives it the same mounts."""
-        old = self._session
-        api = self._call().api
+    async def _end_pod(self, claim: Json) -> None:
+        """Deletes the claim, and waits for that and for the final saves."""
+        if not await self._session.delete_claim(self._remaining()):
+            await self._session.read_claim(self._call().api)  # it raises NotFound, because a later claim has the name
+        await self._session.until_saved(self._remaining())
         with unless_not_found():
-            await api.watch(CLAIMS, claim, lambda _: False)  # until it is gone
-        labels = claim["metadata"].get("labels", {})
-        labels = {key: value for key, value in labels.items() if key not in (CALL_LABEL, ASSIGNED_LABEL)}
-        labels[WORKDIR_LABEL] = digest(old.workdir())
-        metadata = {key: claim["metadata"].get(key) for key in ("name", "namespace", "ownerReferences")}
-        new = Session(self._new_call, await api.create(CLAIMS, metadata | {"labels": labels}, claim["spec"]), old.user)
-        new.changes_lost = old.changes_lost
-        self._runtime.continue_in(new)
-        await new.mount(old.mounts(), self._remaining())
-        await self._runtime.prepare(self._remaining())
+            await self._call().api.watch(CLAIMS, claim, lambda _: False)
+
+    async def _continue_in_another_pod(self, claim: Json, mounts: Sequence[Mount]) -> None:
+        """Creates the claim again, with its expiry, unless another thread terminates the sandbox meanwhile."""
+        if self._runtime.is_terminated:
+            return
+        self._deadline = max(self._deadline, time.monotonic() + CONTINUE_TIMEOUT)
+        session = self._session
+        metadata = _metadata_to_repeat(claim["metadata"])
+        metadata["labels"][WORKDIR_LABEL] = digest(session.workdir())
+        session.continue_in(await self._call().api.create(CLAIMS, metadata, claim["spec"]))
+        try:
+            await session.mount(mounts, self._remaining())
+        finally:
+            if self._runtime.is_terminated:  # that call may have seen only the old claim
+                await session.delete_claim(CONTINUE_TIMEOUT)
+
+
+def _metadata_to_repeat(metadata: Json) -> Json:
+    """Leaves out what is about the old Pod, and the label by which a failed create_sandbox would release the claim."""
+    labels = {
+        key: value for key, value in metadata.get("labels", {}).items() if key not in (CALL_LABEL, ASSIGNED_LABEL)
+    }
+    annotations = {key: value for key, value in metadata.get("annotations", {}).items() if AGENT_SANDBOX not in key}
+    same = {key: metadata.get(key) for key in ("name", "namespace", "ownerReferences")}
+    return same | {"labels": labels, "annotations": annotations}
+
+
+def _find_own_volume(sandbox: Json) -> str | None:
+    """Returns a volume of a Sandbox that ends with it, and that may have a user's files."""
+    if claims := sandbox["spec"].get("volumeClaimTemplates"):
+        return str(claims[0]["metadata"]["name"])
+    pod = sandbox["spec"]["podTemplate"]["spec"]
+    ephemeral = {volume["name"] for volume in pod["volumes"] if "emptyDir" in volume or "ephemeral" in volume}
+    for container in pod["containers"]:
+        for mount in container.get("volumeMounts", []):
+            is_scratch = mount["mountPath"] in SCRATCH_VOLUMES
+            if mount["name"] in ephemeral and not is_scratch and not mount.get("readOnly"):
+                return str(mount["name"])
+    return None

@@ -2,15 +2,15 @@
 
 import hashlib
 import hmac
-import posixpath
+import json
 import secrets
 import shlex
 import threading
 import time
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
-from urllib.parse import parse_qsl, quote, urlencode, urlsplit, urlunsplit
 
 import grpc
 from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError
@@ -21,6 +21,7 @@ from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import WorkspaceWarning, api_error, mount_error, timeout_error
 from .._types import Json
 from .._workspaces import warn_of_problems
+from ._paths import in_root
 from ._request import is_copy
 from ._sdk import result_of
 from ._session import Session
@@ -31,8 +32,6 @@ COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
 PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
 # How long a call for files waits for a Pod or a mount that is on its way.
 PREPARE_TIMEOUT = 60
-# In sandboxd's REST API, the path of a file follows this.
-FILES_ENDPOINT = "v1/files/"
 
 Environment = dict[str, str] | None
 
@@ -40,21 +39,6 @@ Environment = dict[str, str] | None
 def token_of(key: str, pod_uid: str) -> str:
     """Returns the bearer token of one Pod's sandboxd. Code in that Pod can learn it, so it must open no other."""
     return hmac.new(key.strip().encode(), f"sandboxd {pod_uid}".encode(), hashlib.sha256).hexdigest()
-
-
-def _starting_from(directory: str, endpoint: str) -> str:
-    """Makes the relative paths of a request for files start from a directory, and not from the top of the workdir."""
-    url = urlsplit(endpoint)
-    if not url.path.startswith(FILES_ENDPOINT):
-        return endpoint
-    path = url.path.removeprefix(FILES_ENDPOINT)
-    is_absolute = path.startswith("%2F")
-    if not is_absolute:
-        path = f"{quote(directory.lstrip('/'))}/{path}".removesuffix("/")
-    query = dict(parse_qsl(url.query))
-    if "destination" in query:
-        query["destination"] = posixpath.join(directory, query["destination"])
-    return urlunsplit(url._replace(path=FILES_ENDPOINT + path, query=urlencode(query)))
 
 
 class _NotStartedError(Exception):
@@ -79,11 +63,21 @@ class Runtime:
         self.connector = sandbox.connector
         self._pod_uid: str | None = None  # whose token the connector has
         self._is_connected = False  # whether that Pod is assumed to be there
+        self._is_moving = False
 
-    def continue_in(self, session: Session) -> None:
-        """Makes the sandbox that of another claim."""
-        self.session = session
-        self._is_connected = False
+    @property
+    def is_terminated(self) -> bool:
+        return not self._sandbox.is_active
+
+    @contextmanager
+    def moving(self) -> Iterator[None]:
+        """Makes commands wait while the sandbox changes its claim."""
+        self._is_moving = True
+        try:
+            yield
+        finally:
+            self._is_connected = False
+            self._is_moving = False
 
     async def run(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
@@ -100,7 +94,7 @@ class Runtime:
             await self.session.sleep(RETRY_INTERVAL)
 
     async def prepare(self, timeout: float = PREPARE_TIMEOUT) -> str:
-        """Confines sandboxd's files to the workdir, which any command does. For a root, returns the image's WORKDIR."""
+        """Confines sandboxd's files to the workdir, which any command does. For a root, returns its paths as JSON."""
         result = await self.run("", timeout, None, None, None)
         if result.exit_code != 0:
             raise mount_error("WorkdirUnusable", result.stderr.strip())
@@ -108,8 +102,8 @@ class Runtime:
 
     async def prepare_request(self, endpoint: str) -> str:
         """Prepares for a request to sandboxd's REST API, and returns its endpoint for the current Pod."""
-        directory = await self.prepare()
-        return _starting_from(directory, endpoint) if directory else endpoint
+        view = await self.prepare()
+        return in_root(endpoint, json.loads(view)) if view else endpoint
 
     async def start(self, command: str, timeout: float, env: Environment, cwd: str | None, **options: Any) -> Any:
         await self.prepare(timeout)
@@ -117,7 +111,7 @@ class Runtime:
         return await result_of(self._executor().start(script, timeout, env=env, **options))
 
     def _check_usable(self) -> None:
-        if not self._sandbox.is_active:
+        if self.is_terminated:
             raise SandboxNotReadyError("The sandbox has been terminated, or its connection closed.")
         if not self.connector.is_sandboxd():
             raise mount_error("RuntimeUnsupported", "the connection_config is for another runtime than sandboxd")
@@ -125,6 +119,8 @@ class Runtime:
     async def _try(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
     ) -> ExecutionResult:
+        if self._is_moving:
+            raise _NotStartedError("a rewind is moving the sandbox to another Pod", "InProgress")
         if not self._is_connected:
             await self._connect(timeout)
         pod_uid = self._pod_uid
@@ -168,6 +164,10 @@ class Runtime:
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
+        if self._is_moving:  # it has no claim, or not all of its mounts
+            if time.monotonic() < deadline:
+                return
+            raise timeout_error(cause.reason, str(cause)) from cause
         bindings = await self.session.load(deadline - time.monotonic())
         self.session.check_required()
         for binding in bindings:

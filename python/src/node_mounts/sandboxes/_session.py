@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from .._api import CLAIMS, WORKSPACES, Api, unless_not_found
@@ -11,7 +11,7 @@ from .._bindings import Binding, Entries
 from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
 from .._export import Export
 from .._forks import FOR_FORKS_SUFFIX, MAX_WAIT, SLACK
-from .._mounts import Fork, Mount
+from .._mounts import ROOT_TARGET, Fork, Mount
 from .._operations import Operations
 from .._scope import claim_scope, find_access, find_pod, get_claim, is_same_user, list_bindings, list_related_bindings
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary, Snapshot
@@ -128,9 +128,19 @@ class Session:
             return await find_pod(self._call(timeout).api, self.claim)
         return {}
 
-    def mounts(self) -> list[Mount]:
-        """Returns the mounts as last seen, to repeat them in another claim."""
-        return [_SameMount(target, entry) for target, entry in self.entries.items()]
+    async def mounts_in_place(self, timeout: float) -> list[Mount]:
+        """Returns the mounts that the sandbox has or needs, without those that a failed call has left behind."""
+        return [
+            _SameMount(target, entry)
+            for binding in await self.load(timeout)
+            for target, entry in binding.entries.items()
+            if target in self.required or binding.is_in_place(target)
+        ]
+
+    def continue_in(self, claim: Json) -> None:
+        """Follows the sandbox to the claim that a rewind has created in place of this one."""
+        self.claim = replace(self.claim, uid=claim["metadata"]["uid"])
+        self._object = claim
 
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
@@ -149,6 +159,8 @@ class Session:
     async def unmount(self, targets: Sequence[str], timeout: float) -> None:
         if self._workdir in targets:
             raise invalid_argument("targets", "it is the workdir", self._workdir, "Call terminate() instead.")
+        if ROOT_TARGET in targets:
+            raise invalid_argument("targets", "it is the root", ROOT_TARGET, "Call terminate() instead.")
         # Even if the call fails because a process holds the mount, commands must run, so that one can end it.
         self.required = self.required.difference(targets)
         await self._call(timeout).unmount(self.claim, targets, self.user)

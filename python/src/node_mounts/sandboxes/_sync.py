@@ -83,13 +83,9 @@ class Sandbox(SdkSandbox):
 
     def _bind(self, claims: Claims, session: Session) -> None:
         self._claims = claims
-        self._runtime.session = session
+        self._session = self._runtime.session = session
         self._runtime.token_key = claims.token_key
         self._is_bound = True
-
-    @property
-    def _session(self) -> Session:
-        return self._runtime.session
 
     @property
     def commands(self) -> CommandExecutor:
@@ -106,7 +102,7 @@ class Sandbox(SdkSandbox):
         run_blocking(check_root(self._runtime))
 
     def unmount(self, *targets: str, timeout: float = 120) -> None:
-        """Unmounts any targets but the workdir, and waits."""
+        """Unmounts any targets but the workdir and the root, and waits."""
         run_blocking(self._session.unmount(targets, timeout))
 
     def checkpoint(self, note: str | None = None, *, target: str | None = None, timeout: float = 600) -> Checkpoint:

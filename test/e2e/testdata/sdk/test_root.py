@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from lab import KEYS, OPTIONS, POOL, claims, kubectl, output, until
-from node_mounts import Root, WorkspaceWarning
+from node_mounts import InvalidArgumentError, Root, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient
 from roots import MOUNT, changes, create, image, root_of, start_daemon
 
@@ -39,6 +39,8 @@ def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
     sandbox.files.move("/tmp/upload", "moved")
     assert output(sandbox, "cat 'a b' moved") == "relativeabsolute"
     assert sorted(entry.name for entry in sandbox.files.list(".")) == ["VERSION", "a b", "moved"]
+    with pytest.raises(InvalidArgumentError, match="outside the root"):
+        sandbox.files.write("/mnt/datalayer/app/report", "it would be in the root instead")
     output(sandbox, "ln -s /mnt/datalayer/keys/API_KEY link; test -s link")
     with pytest.raises(SandboxRequestError):
         sandbox.files.read("link")

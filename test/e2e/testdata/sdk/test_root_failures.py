@@ -1,8 +1,21 @@
 """What can go wrong with a root, and the changes that its page offers."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
-from lab import POOL, claims, get, kubectl, output, until
-from node_mounts import CheckpointNotFoundError, Client, Empty, NodeMountsError, Root, Workspace, WorkspaceBusyError
+from k8s_agent_sandbox.exceptions import SandboxNotReadyError
+from lab import KEYS, POOL, claims, get, kubectl, output, until
+from node_mounts import (
+    CheckpointNotFoundError,
+    Client,
+    Empty,
+    NodeMountsError,
+    PolicyDeniedError,
+    Root,
+    Secret,
+    Workspace,
+    WorkspaceBusyError,
+)
 from roots import applied, cold_pool, create, pod_template, root_of, start_daemon
 
 
@@ -43,6 +56,63 @@ def test_a_rewind_does_not_move_if_that_would_lose_something(sandboxes, ada):
     until(lambda: "sleep" not in output(sandbox, "ps -o comm"))
     sandbox.rewind(first)
     assert output(sandbox, "cat state /etc/hostname") == f"1\n{pod}"
+
+
+def test_a_rewind_does_not_move_away_from_a_volume_of_the_pod(sandboxes, ada):
+    template = pod_template()
+    template["spec"]["volumes"].append({"name": "results", "emptyDir": {}})
+    template["spec"]["containers"][0]["volumeMounts"].append({"name": "results", "mountPath": "/results"})
+    with cold_pool("results", template) as pool:
+        sandbox = create(sandboxes, ada, root_of(ada), pool=pool)
+        good = sandbox.checkpoint("nothing yet")
+        start_daemon(sandbox)
+        with pytest.raises(WorkspaceBusyError, match="its volume results"):
+            sandbox.rewind(good)
+        sandbox.terminate()
+
+
+def start_move(threads, sandbox, checkpoint):
+    """Returns once the rewind has deleted the claim."""
+    start_daemon(sandbox)
+    uid = get("sandboxclaim", sandbox.claim_name)["metadata"]["uid"]
+    rewind = threads.submit(sandbox.rewind, checkpoint)
+    until(lambda: rewind.done() or uid not in str(claims()))
+    return rewind
+
+
+def test_a_move_delays_commands_and_leaves_a_failed_mount_behind(sandboxes, ada):
+    sandbox = create(sandboxes, ada, root_of(ada))
+    good = sandbox.checkpoint("nothing yet")
+    output(sandbox, "touch mistake")
+    kubectl("annotate", "sandboxclaim", sandbox.claim_name, "example.org/ticket=7")
+    with pytest.raises(PolicyDeniedError):
+        sandbox.mount(Secret("other", "not-allowed"))
+    with ThreadPoolExecutor() as threads:
+        rewind = start_move(threads, sandbox, good)
+        assert output(sandbox, "ls", timeout=300) == "VERSION"
+        rewind.result()
+    assert claims()[0]["metadata"]["annotations"]["example.org/ticket"] == "7"
+
+
+def test_a_mount_that_fails_in_the_next_pod_does_not_hide_the_rewind(sandboxes, ada):
+    sandbox = create(sandboxes, ada, KEYS, root_of(ada))
+    good = sandbox.checkpoint("nothing yet")
+    output(sandbox, "touch mistake")
+    with ThreadPoolExecutor() as threads:
+        kubectl("delete", "secret", f"{ada.name}-keys")
+        with pytest.raises(NodeMountsError, match="(?s)SecretRefused.*The rewind has happened"):
+            start_move(threads, sandbox, good).result()
+    sandbox.unmount("keys")
+    assert output(sandbox, "ls") == "VERSION"
+
+
+def test_a_move_does_not_undo_a_termination(sandboxes, ada):
+    sandbox = create(sandboxes, ada, root_of(ada))
+    with ThreadPoolExecutor() as threads:
+        rewind = start_move(threads, sandbox, sandbox.checkpoint("nothing yet"))
+        sandbox.terminate()
+        assert isinstance(rewind.exception(), SandboxNotReadyError | NodeMountsError | None)
+    assert claims() == []
 
 
 def test_a_rewind_moves_although_the_pool_is_empty(sandboxes, ada):

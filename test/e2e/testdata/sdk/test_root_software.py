@@ -11,6 +11,7 @@ LONG = 1800
 
 INSTALL = [
     f"{APT_INSTALL} postgresql nodejs npm",
+    f"{APT_INSTALL} --reinstall usr-is-merged base-files",  # these check where /bin leads
     "pip install cowsay markupsafe",
     "npm install -g --offline /mnt/datalayer/packages/npm/semver-*.tgz",
     "/mnt/datalayer/packages/bin/micromamba create -qy --offline -p /opt/env --file /mnt/datalayer/packages/conda/python.lock",
