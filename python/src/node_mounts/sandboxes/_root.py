@@ -70,7 +70,8 @@ class RootRewind:
         holders = await self._find_holders()
         if not holders:
             try:
-                return await self._call().history.rewind(workspace, checkpoint, self._session.user)
+                with self._runtime.rewinding():
+                    return await self._call().history.rewind(workspace, checkpoint, self._session.user)
             except WorkspaceBusyError as error:  # a process has just started, or is in another container
                 holders = error.message
         api = self._call().api
@@ -121,7 +122,7 @@ class RootRewind:
         mounts = await self._session.mounts_in_place(self._remaining())
         outcome = "Unless checkpoints() shows the rewind, it has not happened."
         try:
-            with self._runtime.moving():
+            with self._runtime.rewinding():
                 await self._end_pod(claim)
                 try:
                     rewound = await self._call().history.rewind(workspace, checkpoint, self._session.user)
@@ -155,6 +156,7 @@ class RootRewind:
         session.continue_in(await self._call().api.create(CLAIMS, metadata, claim["spec"]))
         try:
             await session.mount(mounts, self._remaining())
+            session.continue_in(await session.read_claim(self._call().api))  # its status now names the Pod
         finally:
             if self._runtime.is_terminated:  # that call may have seen only the old claim
                 await session.delete_claim(CONTINUE_TIMEOUT)

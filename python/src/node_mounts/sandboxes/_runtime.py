@@ -63,21 +63,21 @@ class Runtime:
         self.connector = sandbox.connector
         self._pod_uid: str | None = None  # whose token the connector has
         self._is_connected = False  # whether that Pod is assumed to be there
-        self._is_moving = False
+        self._is_rewinding = False
 
     @property
     def is_terminated(self) -> bool:
         return not self._sandbox.is_active
 
     @contextmanager
-    def moving(self) -> Iterator[None]:
-        """Makes commands wait while the sandbox changes its claim."""
-        self._is_moving = True
+    def rewinding(self) -> Iterator[None]:
+        """Makes commands wait while the root is rewound, which may change the claim and the Pod."""
+        self._is_rewinding = True
         try:
             yield
         finally:
             self._is_connected = False
-            self._is_moving = False
+            self._is_rewinding = False
 
     async def run(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
@@ -119,8 +119,8 @@ class Runtime:
     async def _try(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
     ) -> ExecutionResult:
-        if self._is_moving:
-            raise _NotStartedError("a rewind is moving the sandbox to another Pod", "InProgress")
+        if self._is_rewinding:
+            raise _NotStartedError("the root is being rewound", "InProgress")
         if not self._is_connected:
             await self._connect(timeout)
         pod_uid = self._pod_uid
@@ -164,7 +164,7 @@ class Runtime:
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
-        if self._is_moving:  # it has no claim, or not all of its mounts
+        if self._is_rewinding:  # it may have no claim, or not all of its mounts
             if time.monotonic() < deadline:
                 return
             raise timeout_error(cause.reason, str(cause)) from cause
