@@ -209,8 +209,8 @@ subjects:
 # +              timeoutSeconds: 60
 # +              user: 4321:4322
 #              image:
-#                enabled: false
-#              nfs:
+#                containerdDirs:
+#                - /var/lib/containerd
 # ...
 #              secret:
 #                enabled: false

@@ -232,9 +232,9 @@ subjects:
 --- # RoleBinding datalayer-node-mounts: as in least.yaml
 --- # RoleBinding datalayer-node-mounts-events: as in least.yaml
 --- # DaemonSet datalayer-node-mounts: as in least.yaml, except:
-#                timeoutSeconds: 300
-#                user: ""
-#              image:
+#                - /var/lib/rancher/rke2/agent/containerd
+#                - /var/lib/k0s/containerd
+#                - /var/snap/microk8s/common/var/lib/containerd
 # -              enabled: false
 # +              enabled: true
 #              nfs:

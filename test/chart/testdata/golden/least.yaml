@@ -268,6 +268,12 @@ spec:
               timeoutSeconds: 300
               user: ""
             image:
+              containerdDirs:
+              - /var/lib/containerd
+              - /var/lib/rancher/k3s/agent/containerd
+              - /var/lib/rancher/rke2/agent/containerd
+              - /var/lib/k0s/containerd
+              - /var/snap/microk8s/common/var/lib/containerd
               enabled: false
             nfs:
               enabled: false
