@@ -200,6 +200,7 @@ func TestRootsAreMeasured(t *testing.T) {
 From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](tasks/root.md) and an image of Debian with
 a conda environment, which the node has. The cold sandbox runs that image itself, with %[1]ssandboxd%[1]s from an init container.
 A node's first use starts [a holder Pod](tasks/mount-a-volume.md#holders), which stays for five minutes after the last.
+So does a workspace's first resume, because that names the image by its digest.
 The compile is of a C library, and the tests are a Python project's. Milliseconds, the median of alternating turns
 (minimum to maximum).
 `, "`")
@@ -217,7 +218,7 @@ The compile is of a C library, and the tests are a Python project's. Millisecond
 		}
 		row("first command, the node's first use", times.First, times.Cold, "")
 		row("**first command, further uses**", times.Further, times.Cold, " (target: 2)")
-		row("first command, a resumed workspace", times.Resumed, times.Cold, "")
+		row("first command, a workspace's first resume on the node", times.Resumed, times.Cold, "")
 		row("a compile", times.CompileRoot, times.CompileOwn, "")
 		row("a test run", times.TestsRoot, times.TestsOwn, "")
 		r.compare("From create_sandbox to the first command, "+runtime.name,

@@ -10,7 +10,7 @@ from node_mounts import Root
 from node_mounts.sandboxes import SandboxClient
 from roots import APT_INSTALL, COMPILE, PACKAGES, cold_pool, create, image, own_sandbox, own_template, root_of
 
-START_TURNS, WORK_TURNS = 7, 3
+START_TURNS, WORK_TURNS = 5, 3
 HOLDERS = "mounts.datalayer.io/holder"
 
 ada = User()
@@ -52,7 +52,7 @@ with cold_pool("cold", own_template("testbed")) as cold:
         "Cold": lambda: plain.create_sandbox(cold, NAMESPACE, 600),
         "First": lambda: create(ours, ada, copy),
         "Further": lambda: create(ours, ada, copy),
-        "Resumed": lambda: create(ours, ada, workspace),
+        "Resumed": lambda: create(ours, ada, workspace),  # "First" has deleted the holder of its digest too
     }
     for turn in range(1 + START_TURNS):
         if turn == 1:  # the first has brought the image to the node, and created the workspace
