@@ -207,7 +207,7 @@ kinds:
     # @schema boolean
     enabled: null
     # Where a node may have containerd's `root` directory, without an absolute symlink in the path. The agent reads the `ENV` and `WORKDIR` of an image that is a Pod's root from the first one that has them.
-    # @schema [{type: string, pattern: '^/\S+$'}]
+    # @schema {type: array, minItems: 1, items: {type: string, pattern: '^/\S+$'}}
     containerdDirs:
       - /var/lib/containerd
       - /var/lib/rancher/k3s/agent/containerd
