@@ -24,7 +24,7 @@ const (
 
 	rootArchiveEnv = "NODE_MOUNTS_ROOT_ARCHIVE" // file: the root image
 	rootAssetsEnv  = "NODE_MOUNTS_ROOT_ASSETS"  // directory: the images of tools/root-assets
-	// rootRegistry stands in for docker.io/library.
+	// rootRegistry replaces docker.io/library, which test nodes cannot reach.
 	rootRegistry = publicRegistryHost + "/library"
 )
 

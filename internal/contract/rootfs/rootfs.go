@@ -18,7 +18,7 @@ const (
 
 	// LauncherDir is the directory of the root image that has its own files.
 	LauncherDir = "/.node-mounts"
-	// PodDir stands in for the root until that is mounted, so the container runtime mounts the PodFiles beneath it.
+	// PodDir replaces the root until that is mounted, so the container runtime mounts the PodFiles beneath it.
 	PodDir = LauncherDir + "/pod"
 
 	// ConfigName is the file in the top directory of the init layer that has the Config as JSON.
