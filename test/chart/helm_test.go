@@ -47,7 +47,7 @@ func TestHelmOnARealAPIServer(t *testing.T) {
 	j.runAgents(t)
 	t.Run("an upgrade is refused exactly if it strands a mount", func(t *testing.T) { strandingUpgrades(t, j) })
 
-	r, err := h.install(t, "nm", false, installed, generatedSecret)
+	r, err := h.install(t, "nm", false, installed, generatedSecret, withSnapshots)
 	ok(t, err)
 	t.Run("only the agent and the supervisor need more than restricted Pod Security", func(t *testing.T) { h.podSecurity(t, r) })
 	t.Run("the hook may only list Pods and Workspaces, and is always deleted", func(t *testing.T) { preDeleteHook(t, r) })
@@ -66,6 +66,7 @@ func (h helm) configuration(t *testing.T) *action.Configuration {
 	return configuration
 }
 
+// install returns when the release's admission policies are in force, so that no later request races with them.
 func (h helm) install(t *testing.T, name string, takeOwnership bool, values ...string) (rendered, error) {
 	t.Helper()
 	install := action.NewInstall(h.configuration(t))
@@ -75,6 +76,7 @@ func (h helm) install(t *testing.T, name string, takeOwnership bool, values ...s
 	if err != nil {
 		return rendered{}, err
 	}
+	apiserver.WaitForAdmissionPolicies(t, h.admin)
 	return decodeRelease(t, release.(*releasev1.Release)), nil
 }
 
@@ -170,7 +172,6 @@ func (h helm) secondRelease(t *testing.T) {
 		wantError(t, err, want)
 	}
 	wantError(t, h.upgrade(t, "pods.annotationPrefix: example.org"), "pods.annotationPrefix cannot change")
-	apiserver.WaitForAdmissionPolicies(t, h.admin)
 	verdict(t, h.objects.Create(t.Context(), agents(t, must(t, name)), client.DryRunAll), "one-release")
 	second, err := h.install(t, "second", false, name, root, `{namespaces: ["*"], pods.annotationPrefix: example.org}`)
 	ok(t, err)
@@ -228,9 +229,9 @@ func (h helm) lifecycle(t *testing.T, r rendered) {
 	removePod()
 	_, err = h.uninstall(t)
 	ok(t, err)
-	_, err = h.install(t, "renamed", false, installed, generatedSecret)
+	_, err = h.install(t, "renamed", false, installed, generatedSecret, withSnapshots)
 	wantError(t, err, "invalid ownership metadata")
-	renamed, err := h.install(t, "renamed", true, installed, generatedSecret)
+	renamed, err := h.install(t, "renamed", true, installed, generatedSecret, withSnapshots)
 	ok(t, err)
 	if after := h.kept(t, renamed); !reflect.DeepEqual(after, before) {
 		t.Errorf("%v became %v", before, after)

@@ -136,8 +136,9 @@ func controllersWorkspaces(t *testing.T, o collection) {
 }
 
 func strandedWorkspaces(t *testing.T, j *judge) {
-	const enabled, claim = "{controller.enabled: true, copyOnWrite.enabled: true}", "sharedVolume.claimName: other"
+	const claim = "sharedVolume.claimName: other"
 	o := collection{j, "workspaces", runtimes}
+	j.waitForResource(t, mountsAPI+"/workspaces")
 	o.add(t, user{}, "work", fields{})
 	workspace := j.admin.CoreV1().RESTClient()
 	defer func() {
@@ -148,7 +149,7 @@ func strandedWorkspaces(t *testing.T, j *judge) {
 		body, _ := json.Marshal(fields{"status": fields{"size": "1Gi", "nodeName": node}})
 		ok(t, workspace.Patch(types.MergePatchType).AbsPath(mountsAPI, "namespaces", runtimes, "workspaces/work/status").Body(body).Do(t.Context()).Error())
 		for change, want := range wants {
-			_, err := j.renderAgents(t, installed, enabled, change)
+			_, err := j.renderAgents(t, installed, withSnapshots, change)
 			wantError(t, err, want)
 		}
 	}
