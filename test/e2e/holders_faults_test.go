@@ -141,11 +141,13 @@ func (r *faultRun) finish(t *testing.T) {
 		l.stop(t)
 		status := r.awaitStatus(t, l.pod, func(s grant.Status) bool {
 			for target := range s.Failed { // gVisor's dentry cache holds a mount until its path is accessed
-				r.in(t, l.pod, "sh", "-c", "ls "+inPod+"/"+target+" || true")
+				r.accessPath(t, l.pod, target)
 			}
 			return len(s.Mounted) == 0 && isFinal(s)
 		})
 		held = held || len(status.Failed) > 0
+		// The same cache keeps the holder of a copy that was cut off, although the status has no failure (ADR 62).
+		r.accessPath(t, l.pod, cowTarget)
 	}
 	if held {
 		t.Log("a mount is held until its Pod ends: replacing the Pods")
@@ -157,6 +159,12 @@ func (r *faultRun) finish(t *testing.T) {
 		l.wantHonestStatus(t)
 		l.wantRecordsInVolumes(t, r.holderWorld)
 	}
+}
+
+// accessPath looks up a target that may be gone.
+func (r *faultRun) accessPath(t *testing.T, p *corev1.Pod, target string) {
+	t.Helper()
+	r.in(t, p, "sh", "-c", "ls "+inPod+"/"+target+" || true")
 }
 
 // deleteHolders deletes every holder, ending ones included, and returns them.
