@@ -48,9 +48,7 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			w.mustGrant(t, p, w.app(), shadow)
 			base := filepath.Join(w.copyDir(t, p), "base")
 			before := snapshot(t, base)
-			// The index of a restored base names that node's inodes. One in the copy is stored like any other file.
-			w.in(t, p, "sh", "-c", ": >>"+appDir+"/.git/index")
-			w.in(t, p, "cp", "-a", appDir+"/.", shadowDir)
+			w.createShadow(t, p, appDir, shadowDir)
 			for range scaled(2, 5) {
 				// Few operations at a time, so that much of the base is left for the snapshots.
 				seed, count := rand.Uint64(), 10+rand.IntN(100)
@@ -72,6 +70,20 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			w.discardAll(t, p)
 		})
 	}
+}
+
+// createShadow copies a clone to a plain directory, in which every operation must have the same result. It first makes
+// ordinary files of the two that are special in a clone:
+//   - The index of a restored base names that node's inodes. One in the copy is stored like any other file.
+//   - The pack belongs to root (ADR 14), so that chmod(2) and link(2) fail for it, but would not for its shadow.
+func (w *cowWorld) createShadow(t *testing.T, p *corev1.Pod, clone, shadow string) {
+	t.Helper()
+	const script = `cd "$1"
+		: >>.git/index
+		for pack in .git/objects/pack/*.pack; do cp "$pack" "$pack.own"; mv -f "$pack.own" "$pack"; done
+		mkdir -p "$2"
+		cp -a . "$2"`
+	w.in(t, p, "sh", "-ec", script, "-", clone, shadow)
 }
 
 // wantTree compares a mount with the output of `tenant tree`.

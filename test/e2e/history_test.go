@@ -86,8 +86,7 @@ func (c twoNodes) startSessions(t *testing.T, prefix string) (sessions []session
 	}
 	for _, s := range sessions {
 		s.cli(t, 0, "wait", s.pod.Name, "--timeout=2m")
-		// The index of a restored base names that node's inodes. One in the copy is stored like any other file.
-		c.second.in(t, s.pod, "sh", "-ec", ": >>"+workDir+"/.git/index; cp -a "+workDir+" "+workShadow)
+		c.second.createShadow(t, s.pod, workDir, workShadow)
 	}
 	return sessions
 }
