@@ -478,7 +478,7 @@ $(SOAK): soak-%: kubernetes $(MINIO)/installed test-debs
 soak-newest: test-newest
 soak-newest: override KUBEBUILDER_ASSETS = $(NEWEST)
 soak-stores: stores $(RCLONE)/installed
-soak-stores: SOAK_ENV = NODE_MOUNTS_STORES=$(STORES) PATH="$(RCLONE)/bin:$$PATH"
+soak-stores: SOAK_ENV += NODE_MOUNTS_STORES=$(STORES) PATH="$(RCLONE)/bin:$$PATH"
 soak-bridge: test-wine
 soak-controller: test-oldest
 soak-race: race
