@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -136,6 +137,12 @@ func rewindRandomly(t *testing.T, r *rand.Rand, turns int) {
 	commitRandomFiles(n, r)
 	app, start := workspaceOf(enableCopyOnWrite(n.Node), copyOf(n.repository("app"))), time.Now().Add(-time.Minute)
 	app.Size = 4 * grant.MinSize
+	// A rewind adds two checkpoints, so the default would not keep all of them.
+	_, err := inStore(n.Node, workspaceRef).Series().Update(t.Context(), func(head *records.Record) error {
+		head.Keep.Last = records.MaxKeepLast
+		return nil
+	})
+	must(t, err)
 	p := n.RunningPod("pod")
 	mustMount(p, app)
 	copied, last := n.copyIn(p), time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)

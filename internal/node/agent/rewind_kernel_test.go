@@ -347,9 +347,13 @@ func TestAPowerCutDuringARewindLosesNeitherState(t *testing.T) {
 		rebootDisks(t, p, root, claim)
 		startAgain(p)
 		rewind := awaitRewind(p)
+		if !rewind.HasSucceeded() {
+			t.Fatalf("in round %d, the rewind is %+v", round, rewind)
+		}
 		mustHaveTree(p, "w", want)
 		mustRewind(p, rewind.Previous.Number)
 		mustHaveTree(p, "w", present)
+		target = rewind.Checkpoint.Number // it has the same content, and the first one is not kept for so many rounds
 	}
 	suspend(p)
 }
