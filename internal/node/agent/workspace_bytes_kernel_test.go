@@ -134,8 +134,9 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T)
 	for name, create := range waysToInflateASave() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n := newCopyNode(t)
-			volume := mountStore(t, n, 16*grant.MinSize)
+			n := agenttest.NewNode(t)
+			n.Overlay.MaxPause = time.Hour // 800,000 names exceed the default on a slow machine (docs/adr/0058)
+			volume := mountStore(t, enableCopyOnWrite(n), 16*grant.MinSize)
 			p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 			dir := filepath.Join(p.VolumePath(), "w/files")
 			count, rounds := 4000, soak.Size(4, 20)
