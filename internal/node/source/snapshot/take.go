@@ -233,7 +233,9 @@ func (t *Taker) explain(err error) error {
 	case errors.Is(err, overlay.ErrDiscarded), errors.Is(err, layer.ErrTooLarge), errors.Is(err, pack.ErrTooManyChunks):
 		return refuse(grant.CodeSnapshotFailed, "%v", err)
 	case errors.Is(err, fsfreeze.ErrTimeout):
-		return refuse(grant.CodeSnapshotFailed, "the files that keep changing could not be copied within %s, for which writers may be paused: stop them and take another snapshot", t.Copies.MaxPause())
+		return refuse(grant.CodeSnapshotFailed, "the snapshot would have paused the writes to the mount for more than %s: "+
+			"stop the process that keeps writing to large files, or delete files if there are several 100,000, and take another snapshot; "+
+			"or have copyOnWrite.maxPause raised", t.Copies.MaxPause())
 	case errors.Is(err, fsfreeze.ErrBlocked):
 		return refuse(grant.CodeSnapshotFailed, "a write to the mount has not returned within %s, and other writes wait for it: end the process that makes it, and take another snapshot", t.Copies.MaxPause())
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, records.ErrPurged):

@@ -63,7 +63,8 @@ func (m *Manager) explainSave(name string, err error) error {
 	switch {
 	case errors.Is(err, fsfreeze.ErrTimeout):
 		return refuse(grant.CodeSaveFailed, "the save would have paused the writes to the workspace for more than %s, and is tried again in some minutes: "+
-			"stop the process that keeps writing to large files and request a save, or unmount the workspace, or have copyOnWrite.maxPause raised", m.cfg.MaxPause)
+			"stop the process that keeps writing to large files, or delete files if there are several 100,000, and request a save; "+
+			"or unmount the workspace, or have copyOnWrite.maxPause raised", m.cfg.MaxPause)
 	case errors.Is(err, fsfreeze.ErrBlocked):
 		return refuse(grant.CodeSaveFailed, "a write to the workspace has not returned within %s, so the save is tried again in some minutes: "+
 			"end the process that makes that write, and request a save", m.cfg.MaxPause)
