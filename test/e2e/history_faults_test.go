@@ -27,7 +27,6 @@ type pendingRewind struct {
 func (s session) prepareRewind(t *testing.T) *pendingRewind {
 	t.Helper()
 	edit := func() string {
-		s.second.in(t, s.pod, "sh", "-ec", fmt.Sprintf("rm -rf %s; cp -a %s %[1]s", workShadow, workDir))
 		return s.edit(t, fmt.Sprintf("tenant mutate -seed=%d -count=20 %s %s; rm -rf %[2]s/large %[3]s/large; head -c 200000 /dev/urandom | tee %[2]s/large %[3]s/large",
 			rand.Uint64(), workDir, workShadow))
 	}
@@ -49,7 +48,8 @@ func (r *pendingRewind) start(t *testing.T) {
 }
 
 // wantBothStates waits for the rewind, which may fail. The Pod must have the state that its result says, and the other
-// one must be a rewind away. mount brings the workspace back, if it is not mounted.
+// one must be a rewind away. mount brings the workspace back, if it is not mounted. In the end the workspace has the
+// present state again, like its shadow.
 func (r *pendingRewind) wantBothStates(t *testing.T, mount func(session)) {
 	t.Helper()
 	err := <-r.ended
@@ -58,13 +58,13 @@ func (r *pendingRewind) wantBothStates(t *testing.T, mount func(session)) {
 		t.Fatalf("the request %d has not ended by itself: %+v", r.request, ended)
 	}
 	mount(r.session)
-	now, other := r.target.tree, turn{r.result.Previous, r.present}
 	if err != nil {
-		now, other = r.present, r.target
+		r.second.wantTree(t, r.pod, "work", r.present)
+		r.result = r.rewind(t, r.target.Checkpoint)
 	}
-	r.second.wantTree(t, r.pod, "work", now)
-	r.rewind(t, other.Checkpoint)
-	r.second.wantTree(t, r.pod, "work", other.tree)
+	r.second.wantTree(t, r.pod, "work", r.target.tree)
+	r.rewind(t, r.result.Previous)
+	r.second.wantTree(t, r.pod, "work", r.present)
 }
 
 // killAndReplace kills our components, and deletes their Pods, so that kubelet's backoff does not grow with each round.
