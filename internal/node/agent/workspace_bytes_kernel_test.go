@@ -134,8 +134,10 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T)
 	for name, create := range waysToInflateASave() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			// On a slow machine, 800,000 names exceed the default pause (docs/adr/0058), and their restore takes a minute.
+			const slowStep = 10 * time.Minute
 			n := agenttest.NewNode(t)
-			n.Overlay.MaxPause = time.Hour // 800,000 names exceed the default on a slow machine (docs/adr/0058)
+			n.Overlay.MaxPause, n.StatusTimeout = slowStep, slowStep
 			volume := mountStore(t, enableCopyOnWrite(n), 16*grant.MinSize)
 			p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 			dir := filepath.Join(p.VolumePath(), "w/files")
@@ -160,7 +162,9 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T)
 				t.Errorf("a workspace of %d bytes has taken %d in the store", m.Size, peak())
 			}
 			mustMount(p, m)
-			mustResumeElsewhere(p, copyNodeBeside(t, n).RunningPod("next"), m)
+			other := copyNodeBeside(t, n)
+			other.StatusTimeout = slowStep
+			mustResumeElsewhere(p, other.RunningPod("next"), m)
 		})
 	}
 }

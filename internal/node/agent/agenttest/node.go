@@ -42,6 +42,8 @@ type Node struct {
 	API   *API
 	Table *mnt.Kernel
 	Agent *agent.Agent
+	// StatusTimeout is how long a Pod waits for a status. The default is a minute.
+	StatusTimeout time.Duration
 	// Changes to these fields take effect at the next Restart.
 	Clock          clock.Clock
 	BootID         string
@@ -88,7 +90,7 @@ func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 		t.Fatal(err)
 	}
 	n := &Node{
-		Node: sim, T: t, API: NewAPI(), Table: &mnt.Kernel{}, Clock: clock.RealClock{},
+		Node: sim, T: t, API: NewAPI(), Table: &mnt.Kernel{}, Clock: clock.RealClock{}, StatusTimeout: time.Minute,
 		BootID: "boot-1", Policy: simnode.DefaultPolicy(NodeName), StorageTimeout: 5 * time.Second,
 		Processes: enrolled{procs.New("/proc"), sim}, salt: fmt.Sprintf("-%08x", rand.Uint32()),
 	}
@@ -252,7 +254,7 @@ func (p *Pod) Reconcile() time.Duration { p.N.T.Helper(); return p.N.Reconcile(p
 func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
-	for expired := time.After(time.Minute); ; {
+	for expired := time.After(n.StatusTimeout); ; {
 		enqueued := n.API.Enqueued()
 		if n.API.TakeQueued(p.UID) {
 			p.Reconcile()
@@ -274,7 +276,7 @@ func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.St
 func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
-	expired := time.After(time.Minute)
+	expired := time.After(n.StatusTimeout)
 	for {
 		enqueued := n.API.Enqueued()
 		after := p.Reconcile()
@@ -285,7 +287,7 @@ func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 			continue
 		}
 		if after == 0 {
-			after = time.Minute
+			after = n.StatusTimeout
 		}
 		timer := time.NewTimer(after)
 		select {
