@@ -143,7 +143,7 @@ func (s *Snapshots) Fork(ctx context.Context, namespace, name string, m grant.Mo
 		return grant.Mount{}, &MountError{Reason: v1alpha1.ReasonSnapshotRefused, Message: "the snapshot " + name + " is temporary, and serves only a diff or an export"}
 	}
 	m.Snapshot = name
-	fork := v1alpha1.MountOf(m).Fork(snapshot)
+	fork := v1alpha1.MountOf(m).FromSnapshot(snapshot)
 	fork.UID = m.UID
 	fork.User = m.User
 	fork.Request = m.Request

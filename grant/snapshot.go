@@ -181,9 +181,22 @@ func encodeUnlessEmpty[T ~map[string]SnapshotRequest | ~map[string]SnapshotStatu
 	return new(string(encoded))
 }
 
-// StoreFactor is how many times its size a workspace can take in the store, besides its base: once for its newest
-// checkpoint, once for older ones, and once for the next save. A MountPolicy's limits.stored is charged that much.
+// StoreFactor is how many times its size a workspace can take in the store, besides its base and its history's budget:
+// once for its newest checkpoint, and twice for a save whose files change meanwhile. A MountPolicy's limits.stored is
+// charged all of that.
 const StoreFactor = 3
+
+// DefaultHistoryFactor is the default budget of a workspace's history, as a multiple of its size.
+const DefaultHistoryFactor = 4
+
+// HistoryBudget returns how many bytes the older checkpoints of a workspace with this size may add to the store.
+// configured is 0 for the default.
+func HistoryBudget(size, configured int64) int64 {
+	if configured > 0 {
+		return configured
+	}
+	return DefaultHistoryFactor * size
+}
 
 // NodeDiskFactor is how many times its size a writable copy can take on its node, besides its base: once for its files,
 // and once for what a save or a snapshot needs meanwhile. A MountPolicy's limits.nodeDisk is charged that much.

@@ -13,7 +13,7 @@ import (
 
 // Grant returns the mount as a grant entry. It neither expands variables nor cleans the entry. Size is 0 if the mount
 // has none. An entry has no field for Bucket.Role and Home.OnlyWithOtherHome. For a fork or a workspace, use
-// [Mount.Fork] or [Mount.Resume]: this entry lacks the base, so [grant.Clean] refuses it.
+// [Mount.FromSnapshot] or [Mount.Resume]: this entry lacks the base, so [grant.Clean] refuses it.
 func (m Mount) Grant() grant.Mount {
 	g := m.source()
 	g.Target = m.Target
@@ -72,13 +72,13 @@ func (m Mount) source() grant.Mount {
 	return grant.Mount{}
 }
 
-// Fork is [Mount.Grant] for a mount whose source is the snapshot s, which must be ready.
-func (m Mount) Fork(s *MountSnapshot) grant.Mount {
+// FromSnapshot is [Mount.Grant] for a mount whose source is the snapshot s, which must be ready.
+func (m Mount) FromSnapshot(s *MountSnapshot) grant.Mount {
 	if base := s.Status.Base; base != nil {
 		m.Git, m.Image, m.Empty = base.Git, base.Image, base.Empty
 	}
 	g := m.Grant()
-	g.Snapshot = s.ForkRef()
+	g.Snapshot = s.ContentRef()
 	g.Branch, g.Depth = "", 0 // A fork has the branches and the history of its snapshot.
 	if m.Git != nil {
 		g.Secret = cmp.Or(m.Snapshot.SecretName, g.Secret)

@@ -69,7 +69,7 @@ func TestAForkTakesItsBaseAndItsSizeFromTheSnapshot(t *testing.T) {
 	s.Status.Base = v1alpha1.BaseOf(grant.Base{Kind: grant.KindGit, Source: "git@a:b", Revision: commit, Depth: 1}, "keys")
 	want := grant.Mount{Kind: "git", Source: "git@a:b", Revision: commit, Target: "t", Mode: "cow", AllowExec: true, Secret: "keys", Size: 1 << 30, Snapshot: "deps@1"}
 	m := parse[v1alpha1.Mount](t, "{target: t, snapshot: {name: deps}}")
-	if got, err := grant.Clean(m.Fork(&s)); got != want {
+	if got, err := grant.Clean(m.FromSnapshot(&s)); got != want {
 		t.Errorf("the fork is %+v, %v", got, err)
 	}
 	if _, err := grant.Clean(m.Grant()); err == nil {
@@ -77,8 +77,8 @@ func TestAForkTakesItsBaseAndItsSizeFromTheSnapshot(t *testing.T) {
 	}
 	m = parse[v1alpha1.Mount](t, "{target: t, snapshot: {name: deps, secretName: own}, copyOnWrite: {size: 2Gi}}")
 	want.Secret, want.Size = "own", 2<<30
-	if m.Fork(&s) != want || !equality.Semantic.DeepEqual(v1alpha1.MountOf(want), m) {
-		t.Errorf("the fork is %+v, and converts back to %+v", m.Fork(&s), v1alpha1.MountOf(want))
+	if m.FromSnapshot(&s) != want || !equality.Semantic.DeepEqual(v1alpha1.MountOf(want), m) {
+		t.Errorf("the fork is %+v, and converts back to %+v", m.FromSnapshot(&s), v1alpha1.MountOf(want))
 	}
 }
 

@@ -3,6 +3,7 @@ package v1alpha1
 import (
 	"cmp"
 
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -20,11 +21,21 @@ type Digest = string
 // +kubebuilder:validation:MaxLength=200
 type Note = string
 
-// History defines which checkpoints of a workspace are kept. Each new checkpoint thins out the others. The oldest also
-// give way when the workspace reaches its bound on stored bytes.
+// History defines which checkpoints of a workspace are kept. Each new checkpoint thins out the others. Pinned
+// checkpoints are kept in any case.
 //
 // +kubebuilder:validation:MinProperties=1
 type History struct {
+	// budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
+	// Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
+	// lowered below the pinned checkpoints.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	Budget *resource.Quantity `json:"budget,omitempty"`
 	// keepLast is how many of the newest checkpoints are kept. Defaults to 100.
 	//
 	// +kubebuilder:validation:Minimum=1
@@ -48,6 +59,7 @@ type History struct {
 // Or returns a copy of h in which the unset fields are those of other.
 func (h History) Or(other History) History {
 	merged := History{
+		Budget:     cmp.Or(h.Budget, other.Budget),
 		KeepLast:   cmp.Or(h.KeepLast, other.KeepLast),
 		KeepHourly: cmp.Or(h.KeepHourly, other.KeepHourly),
 		KeepDaily:  cmp.Or(h.KeepDaily, other.KeepDaily),
@@ -87,12 +99,33 @@ type Checkpoint struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	RewoundTo int64 `json:"rewoundTo,omitempty"`
+	// promotedFrom is set if a promotion has made it, and is the name of the fork whose content it has.
+	//
+	// +optional
+	PromotedFrom Text `json:"promotedFrom,omitempty"`
 }
 
-// RewindRequest asks for the content of an earlier checkpoint. The present state is saved first, and the rewind adds a
-// checkpoint, so another rewind undoes it.
+// EventCheckpointsDropped is the reason of the Event on a Workspace whose history has exceeded its budget.
+const EventCheckpointsDropped = "CheckpointsDropped"
+
+// DroppedCheckpoints reports the checkpoints that were dropped because they did not fit the history's budget.
+type DroppedCheckpoints struct {
+	// count is how many there have been in all.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +required
+	Count int64 `json:"count,omitempty"`
+	// lastDroppedAt is the time of the last such drop.
+	//
+	// +required
+	LastDroppedAt metav1.Time `json:"lastDroppedAt,omitzero"`
+}
+
+// RewindRequest asks for the content of an earlier checkpoint, or of a fork. The present state is saved first, and the
+// rewind adds a checkpoint, so another rewind undoes it.
 //
-// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
+// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
 type RewindRequest struct {
 	// request must be higher than status.rewind.request. The rewind has ended once that is at least as high.
 	//
@@ -100,6 +133,11 @@ type RewindRequest struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Request int64 `json:"request,omitempty"`
+	// fork makes the request a promotion: checkpoint and digest then belong to the Workspace with this name. That must be a
+	// fork of this workspace, or have the same status.parent. Its files replace this workspace's, and none are merged.
+	//
+	// +optional
+	Fork ObjectName `json:"fork,omitempty"`
 	// checkpoint is the number of a kept checkpoint.
 	//
 	// +kubebuilder:validation:Minimum=1

@@ -193,6 +193,15 @@ type CopyOnWriteRule struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	MaxSize *resource.Quantity `json:"maxSize,omitempty"`
+	// maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that sets
+	// no budget gets at most this one.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	MaxHistoryBudget *resource.Quantity `json:"maxHistoryBudget,omitempty"`
 	// snapshotNames are the MountSnapshots that a copy may start from, besides those of its own user.
 	//
 	// +kubebuilder:validation:MaxItems=16

@@ -94,9 +94,6 @@ func (r *RetainedData) IsInOwnNamespace() bool {
 	return r.Namespace == r.Data.Namespace && r.Data.IsAdoptable()
 }
 
-// StoredBytes returns what counts against limits.stored.
-func (r *RetainedData) StoredBytes() int64 { return r.Data.Bytes }
-
 // RetainedDataList is a list of RetainedData.
 //
 // +kubebuilder:object:root=true
@@ -172,6 +169,12 @@ type RetainedDirectory struct {
 	//
 	// +optional
 	Workspace *RetainedWorkspaceSpec `json:"workspace,omitempty"`
+	// forks are the names of the forks that need the data. Its purge waits for them.
+	//
+	// +kubebuilder:validation:MaxItems=256
+	// +listType=atomic
+	// +optional
+	Forks []Text `json:"forks,omitempty"`
 	// bytes is what counts against the owner's limits.stored.
 	//
 	// +kubebuilder:validation:Minimum=1
@@ -266,6 +269,14 @@ type RetainedWorkspaceSpec struct {
 	//
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
+	// fork is as in the Workspace.
+	//
+	// +optional
+	Fork *ForkSource `json:"fork,omitempty"`
+	// temporary is true for a temporary workspace whose deletion the controller has not seen. Its data is kept for a day.
+	//
+	// +optional
+	Temporary bool `json:"temporary,omitzero"`
 	// size is the Workspace's status.size.
 	//
 	// +kubebuilder:validation:Schemaless
@@ -282,6 +293,9 @@ type RetainedWorkspaceSpec struct {
 
 // Spec returns the spec of a Workspace with this access that has the same base, size and history.
 func (r *RetainedWorkspaceSpec) Spec(access Access) WorkspaceSpec {
-	spec := WorkspaceSpec{Access: access, Git: r.Git, Revision: r.Revision, Image: r.Image, Snapshot: r.Snapshot, Size: r.Size, History: r.History}
+	spec := WorkspaceSpec{
+		Access: access, Git: r.Git, Revision: r.Revision, Image: r.Image, Snapshot: r.Snapshot, Fork: r.Fork,
+		Temporary: r.Temporary, Size: r.Size, History: r.History,
+	}
 	return *spec.DeepCopy()
 }

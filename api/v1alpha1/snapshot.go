@@ -54,8 +54,8 @@ func (s *MountSnapshot) Ref() string {
 	return grant.ObjectRef{Name: s.Name, ID: s.Status.StoreID}.String()
 }
 
-// ForkRef returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot, once it is ready.
-func (s *MountSnapshot) ForkRef() string {
+// ContentRef returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot, once it is ready.
+func (s *MountSnapshot) ContentRef() string {
 	return grant.ObjectRef{Name: s.Name, ID: s.Status.StoreID, Digest: s.Status.Digest}.String()
 }
 

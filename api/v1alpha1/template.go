@@ -13,8 +13,8 @@ const UnresolvedCommit = "0000000000000000000000000000000000000000"
 
 // WorkspaceTemplate describes the Workspace that a mount needs. The controller applies each version of it once:
 //
-// A missing Workspace is created if the template has a base (git, image, snapshot or empty) or a size. It gets the
-// policy, the user and the author of the MountBinding, and outlives it. If the template continues retained data with
+// A missing Workspace is created if the template has a base (git, image, snapshot, fork or empty) or a size. It gets
+// the policy, the user and the author of the MountBinding, and outlives it. If the template continues retained data with
 // that name and owner, the Workspace gets the base of that data, and so adopts it.
 //
 // An existing one is continued if it has the template's base, or the template has none. It gets a larger size, the
@@ -22,7 +22,7 @@ const UnresolvedCommit = "0000000000000000000000000000000000000000"
 //
 // One with another base is replaced if no node has ever opened it. Otherwise the reason is WorkspaceConflict.
 //
-// +kubebuilder:validation:AtMostOneOf=git;image;snapshot;empty
+// +kubebuilder:validation:AtMostOneOf=git;image;snapshot;fork;empty
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
 // +kubebuilder:validation:XValidation:rule=`!has(self.revision) || has(self.git)`,message="requires git",fieldPath=".revision"
 type WorkspaceTemplate struct {
@@ -44,11 +44,19 @@ type WorkspaceTemplate struct {
 	//
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
+	// fork is a checkpoint of another Workspace.
+	//
+	// +optional
+	Fork *ForkSource `json:"fork,omitempty"`
 	// empty requires a workspace that started without files.
 	//
 	// +optional
 	Empty *EmptySource `json:"empty,omitempty"`
 
+	// temporary is as in a Workspace. A template that can create a workspace continues only one that is equally temporary.
+	//
+	// +optional
+	Temporary bool `json:"temporary,omitzero"`
 	// size is the smallest size that the workspace must have, from 16Mi to 4Ti.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
@@ -90,16 +98,21 @@ type Revision = string
 // HasBase reports whether the template says what the workspace starts from.
 func (t *WorkspaceTemplate) HasBase() bool {
 	hasFiles := t.Git != nil || t.Image != nil || t.Snapshot != nil
-	return hasFiles || t.Empty != nil
+	return hasFiles || t.Fork != nil || t.Empty != nil
 }
 
 // CanCreate reports whether the template asks for a missing workspace to be created. A name alone does not, because it
 // may be mistyped.
-func (t *WorkspaceTemplate) CanCreate() bool { return t.HasBase() || t.Size != nil }
+func (t *WorkspaceTemplate) CanCreate() bool { return t.HasBase() || t.Size != nil || t.Temporary }
 
-// Continues reports whether a workspace with this spec has the template's base, or the template has none.
+// Continues reports whether a workspace with this spec has the template's base, or the template has none. Both must
+// agree on whether it is temporary, because the user of a template relies on that to keep or to purge the files.
 func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 	switch {
+	case t.Fork != nil:
+		return s.Fork != nil && t.continuesFork(*s.Fork)
+	case t.CanCreate() && t.Temporary != s.IsTemporary():
+		return false
 	case t.Git != nil:
 		return s.Git != nil && t.continuesRepository(s)
 	case t.Image != nil:
@@ -110,6 +123,11 @@ func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 		return s.StartsEmpty()
 	}
 	return true
+}
+
+func (t *WorkspaceTemplate) continuesFork(existing ForkSource) bool {
+	digestsAgree := t.Fork.Digest == existing.Digest || t.Fork.Digest == "" || existing.Digest == ""
+	return t.Fork.Workspace == existing.Workspace && t.Fork.Checkpoint == existing.Checkpoint && digestsAgree
 }
 
 func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
@@ -129,7 +147,7 @@ func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
 func (t *WorkspaceTemplate) Spec(access Access) WorkspaceSpec {
 	spec := WorkspaceSpec{
 		Access: access, FromTemplate: true,
-		Git: t.Git, Revision: t.Revision, Image: t.Image, Snapshot: t.Snapshot,
+		Git: t.Git, Revision: t.Revision, Image: t.Image, Snapshot: t.Snapshot, Fork: t.Fork, Temporary: t.Temporary,
 		Size: t.Size, SaveIntervalSeconds: t.SaveIntervalSeconds, IdleTTLSeconds: t.IdleTTLSeconds, History: t.History,
 	}
 	return *spec.DeepCopy()

@@ -16,7 +16,7 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 
 // Workspace is a writable copy that outlives its Pod: it is saved to the store, and continues in the next Pod
 // that mounts it, on any node. One Pod has it at a time. Deleting it waits while it is mounted. Its files are then
-// retained, and a new Workspace with the same name and owner adopts them.
+// retained, and a new Workspace with the same name and owner adopts them, unless it is temporary.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -33,6 +33,7 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 // +kubebuilder:printcolumn:name=Saved,type=string,JSONPath=`.status.conditions[?(@.type=="Saved")].status`
 // +kubebuilder:printcolumn:name=Last-Used,type=date,JSONPath=`.status.lastUsedAt`
 // +kubebuilder:printcolumn:name=Last-Save,type=date,priority=1,JSONPath=`.status.savedAt`
+// +kubebuilder:printcolumn:name=Parent,type=string,priority=1,JSONPath=`.status.parent.name`
 // +kubebuilder:printcolumn:name=Node,type=string,priority=1,JSONPath=`.status.nodeName`
 // +kubebuilder:printcolumn:name=Changes-Lost,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="ChangesLost")].status`
 // +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
@@ -95,9 +96,10 @@ func (w *Workspace) AbandonRequested() bool {
 func (w *Workspace) IsExpiring() bool { return w.ReadyCondition().Reason == ReasonExpiring }
 
 // StoredBytes returns what counts against limits.stored, which is the most that the workspace can take in the store:
-// [grant.StoreFactor] times its size, its base, and the recovered changes.
+// [grant.StoreFactor] times its size, its history's budget, its base, and the recovered changes.
 func (w *Workspace) StoredBytes() int64 {
-	bytes := grant.StoreFactor*cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.BaseBytes + w.Status.Snapshot.Bytes
+	bytes := grant.StoreFactor*cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.HistoryBytes
+	bytes += w.Status.BaseBytes + w.Status.Snapshot.Bytes
 	for _, r := range w.Status.Recovered {
 		bytes += r.Bytes
 	}
@@ -126,17 +128,21 @@ func (w *Workspace) EffectiveSpec() WorkspaceSpec {
 }
 
 // StartsEmpty reports whether the spec has no base.
-func (s WorkspaceSpec) StartsEmpty() bool { return s.Git == nil && s.Image == nil && s.Snapshot == nil }
+func (s WorkspaceSpec) StartsEmpty() bool { return s.Git == nil && s.Image == nil && !s.InheritsBase() }
+
+// InheritsBase reports whether the workspace starts from a snapshot or is a fork, so that only its status shows the
+// commit or the image beneath it.
+func (s WorkspaceSpec) InheritsBase() bool { return s.Snapshot != nil || s.Fork != nil }
 
 // Entry returns m as a plain copy with the spec's base and size. base is the snapshot, if the spec names one.
 func (s WorkspaceSpec) Entry(m Mount, base *MountSnapshot) grant.Mount {
 	m.Git = s.Git
 	m.Image = s.Image
-	m.Snapshot = s.Snapshot
 	m.Empty = &EmptySource{}
 	m.CopyOnWrite = &CopyOnWrite{Size: s.Size}
-	if s.Snapshot != nil {
-		return m.Fork(base)
+	if s.InheritsBase() {
+		m.Snapshot = cmp.Or(s.Snapshot, &SnapshotSource{})
+		return m.FromSnapshot(base)
 	}
 	return m.Grant() // git and image precede empty
 }
@@ -165,13 +171,14 @@ type WriterID = string
 // +kubebuilder:validation:MaxLength=1024
 type Text = string
 
-// WorkspaceSpec has at most one base: git, image or snapshot. Without one, the workspace starts empty. The base is
+// WorkspaceSpec has at most one base: git, image, snapshot or fork. Without one, the workspace starts empty. The base is
 // shared and read-only, and does not count against the size. The policy must allow a writable copy of it, at creation
 // and at each mount. Only a secretName may have variables, which get the values of each mount.
 //
-// +kubebuilder:validation:AtMostOneOf=git;image;snapshot
-// +kubebuilder:validation:XValidation:rule=`has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image) && has(self.snapshot) == has(oldSelf.snapshot)`,message="the base cannot change: create another Workspace"
-// +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: fork a snapshot of the workspace",fieldPath=".user"
+// +kubebuilder:validation:AtMostOneOf=git;image;snapshot;fork
+// +kubebuilder:validation:XValidation:rule=`has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image) && has(self.snapshot) == has(oldSelf.snapshot) && has(self.fork) == has(oldSelf.fork)`,message="the base cannot change: create another Workspace"
+// +kubebuilder:validation:XValidation:rule=`(has(self.temporary) && self.temporary) == (has(oldSelf.temporary) && oldSelf.temporary)`,message="cannot change: to keep a temporary workspace, take a snapshot of it",fieldPath=".temporary"
+// +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: start another Workspace from a snapshot",fieldPath=".user"
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
 // +kubebuilder:validation:XValidation:rule=`!has(oldSelf.abandon) || has(self.abandon) && self.abandon == oldSelf.abandon`,message="cannot be withdrawn",fieldPath=".abandon"
 type WorkspaceSpec struct {
@@ -199,6 +206,16 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:XValidation:rule=`self.name == oldSelf.name`,message="the base cannot change: create another Workspace"
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
+	// fork is a checkpoint of another Workspace, which keeps it until this one is purged. A fork is always temporary, and its
+	// default size is that of the other Workspace.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="the base cannot change: create another Workspace"
+	// +optional
+	Fork *ForkSource `json:"fork,omitempty"`
+	// temporary purges the files when the workspace is deleted, and gives idleTTLSeconds the default of a day.
+	//
+	// +optional
+	Temporary bool `json:"temporary,omitzero"`
 
 	// size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored. It has the same
 	// default as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
@@ -216,8 +233,9 @@ type WorkspaceSpec struct {
 	// +optional
 	SaveIntervalSeconds int32 `json:"saveIntervalSeconds,omitempty"`
 	// idleTTLSeconds deletes the workspace once it has been unused for so long: since status.lastUsedAt, or since this
-	// object became ready if that is later. Its files are retained, as after kubectl delete. It is kept while a
-	// MountBinding names it, or anything is not saved; the condition Ready says why. Setting it needs the verb delete.
+	// object became ready if that is later. Its files are retained, unless it is temporary. It is kept while a
+	// MountBinding or a fork needs it, or anything is not saved; the condition Ready says why. Setting it needs the verb
+	// delete.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
@@ -238,8 +256,16 @@ type WorkspaceSpec struct {
 	//
 	// +optional
 	History History `json:"history,omitzero"`
-	// rewind asks for the content of an earlier checkpoint. A request that the object is created with is never carried
-	// out.
+	// pins are checkpoints that are kept until they are removed from this list. Together with the checkpoints that forks
+	// start from, they must fit history.budget, and be at most 16. status.pins shows the results.
+	//
+	// +kubebuilder:validation:MaxItems=16
+	// +listType=map
+	// +listMapKey=checkpoint
+	// +optional
+	Pins []Pin `json:"pins,omitempty"`
+	// rewind asks for the content of an earlier checkpoint, or promotes a fork. A request that the object is created with
+	// is never carried out.
 	//
 	// +optional
 	Rewind RewindRequest `json:"rewind,omitzero"`

@@ -59,6 +59,10 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Snapshot BaseSnapshot `json:"snapshot,omitzero"`
+	// parent is set for a fork. Its base and its snapshot are those of the parent.
+	//
+	// +optional
+	Parent Parent `json:"parent,omitzero"`
 	// size is the size that the policy has allowed. Adopted data keeps its size although spec.size is smaller.
 	//
 	// +kubebuilder:validation:Schemaless
@@ -174,6 +178,30 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	KeptCheckpoints int32 `json:"keptCheckpoints,omitempty"`
+	// historyBytes is what the history counts against limits.stored: the budget that the policy has allowed, or more until
+	// the history has shrunk to a lowered budget.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	HistoryBytes int64 `json:"historyBytes,omitempty"`
+	// droppedCheckpoints is set once the history has exceeded its budget.
+	//
+	// +optional
+	DroppedCheckpoints DroppedCheckpoints `json:"droppedCheckpoints,omitzero"`
+	// pins lists the checkpoints that a user has pinned, and the entries of spec.pins that are refused.
+	//
+	// +kubebuilder:validation:MaxItems=32
+	// +listType=atomic
+	// +optional
+	Pins []PinStatus `json:"pins,omitempty"`
+	// forks are the names of the forks whose parent this workspace is. While there are any, their checkpoints stay, and
+	// its purge and its idle TTL wait.
+	//
+	// +kubebuilder:validation:MaxItems=256
+	// +listType=atomic
+	// +optional
+	Forks []Text `json:"forks,omitempty"`
 	// rewind is the result of the last spec.rewind that has ended.
 	//
 	// +optional
@@ -183,7 +211,7 @@ type WorkspaceStatus struct {
 	// +optional
 	DropHistory RequestResult `json:"dropHistory,omitzero"`
 	// recovered lists the changes that writers have stored after a takeover. To get at them, take a MountSnapshot
-	// with spec.workspace.recovered, and fork it.
+	// with spec.workspace.recovered, and mount that.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic

@@ -134,7 +134,7 @@ func (b *binder) prepare(ctx context.Context, m v1alpha1.Mount, stored any) (*v1
 		entry = m.Resume(workspace)
 		policies = withFirst(policies, workspace.Spec.Policy)
 	case fork != nil:
-		entry = m.Fork(fork)
+		entry = m.FromSnapshot(fork)
 	case m.Snapshot != nil, m.Workspace != nil:
 		return client.NewBinding(b.ref, policies[0].access, m), nil
 	}

@@ -697,6 +697,39 @@ spec:
                               description: empty requires a workspace that started
                                 without files.
                               type: object
+                            fork:
+                              description: fork is a checkpoint of another Workspace.
+                              properties:
+                                checkpoint:
+                                  description: checkpoint is the number of a kept
+                                    checkpoint. To fork the present state of a mounted
+                                    workspace, request a save first.
+                                  format: int64
+                                  maximum: 9007199254740991
+                                  minimum: 1
+                                  type: integer
+                                digest:
+                                  description: digest makes the fork fail unless the
+                                    checkpoint has this digest.
+                                  maxLength: 71
+                                  minLength: 71
+                                  pattern: ^sha256:[0-9a-f]{64}$
+                                  type: string
+                                workspace:
+                                  description: workspace is the name of a Workspace
+                                    in this namespace with the same user and policy.
+                                    It may be a fork itself.
+                                  maxLength: 253
+                                  minLength: 1
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: 'must be the name of an object: lower-case
+                                      letters, digits, ''-'' and ''.'''
+                                    rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                              required:
+                              - checkpoint
+                              - workspace
+                              type: object
                             git:
                               description: git is a commit of a Git repository. If
                                 branch or depth is omitted, an existing workspace
@@ -787,6 +820,19 @@ spec:
                                 the fields that are omitted here.
                               minProperties: 1
                               properties:
+                                budget:
+                                  description: |-
+                                    budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
+                                    Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
+                                    lowered below the pinned checkpoints.
+                                  maxLength: 32
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: must be from 1Mi to 64Ti, such as 500Mi
+                                      or 1.5Gi
+                                    rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                                      && !quantity(self).isLessThan(quantity('1Mi'))
+                                      && !quantity(self).isGreaterThan(quantity('64Ti'))
                                 keepDaily:
                                   description: keepDaily is for how many of the last
                                     days with a save one checkpoint is kept. Defaults
@@ -892,6 +938,11 @@ spec:
                               required:
                               - name
                               type: object
+                            temporary:
+                              description: temporary is as in a Workspace. A template
+                                that can create a workspace continues only one that
+                                is equally temporary.
+                              type: boolean
                           type: object
                           x-kubernetes-validations:
                           - message: git.url and image.reference must not have variables,
@@ -902,8 +953,8 @@ spec:
                             message: requires git
                             rule: '!has(self.revision) || has(self.git)'
                           - message: at most one of the fields in [git image snapshot
-                              empty] may be set
-                            rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)+(has(self.empty)?1:0)
+                              fork empty] may be set
+                            rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)+(has(self.fork)?1:0)+(has(self.empty)?1:0)
                               <= 1
                       required:
                       - name

@@ -166,6 +166,16 @@ spec:
                       description: copyOnWrite limits the writable copies of git,
                         image, sharedFolder and empty. By default they may have 4Gi.
                       properties:
+                        maxHistoryBudget:
+                          description: |-
+                            maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that sets
+                            no budget gets at most this one.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi
+                            rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                              && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))
                         maxSize:
                           description: maxSize is the largest size of a copy, from
                             16Mi to 4Ti, or "0" to forbid copies. Defaults to 4Gi.

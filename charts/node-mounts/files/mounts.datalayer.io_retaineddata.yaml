@@ -84,6 +84,17 @@ spec:
                   or again for an object that is to adopt the data.'
                 format: date-time
                 type: string
+              forks:
+                description: forks are the names of the forks that need the data.
+                  Its purge waits for them.
+                items:
+                  description: Text is a short string that only a controller writes.
+                  maxLength: 1024
+                  minLength: 1
+                  type: string
+                maxItems: 256
+                type: array
+                x-kubernetes-list-type: atomic
               kind:
                 description: kind is the kind of the object that had the data.
                 enum:
@@ -155,6 +166,39 @@ spec:
                 description: workspace has the base and the size that a Workspace
                   needs to adopt the data. It is unset for a snapshot.
                 properties:
+                  fork:
+                    description: fork is as in the Workspace.
+                    properties:
+                      checkpoint:
+                        description: checkpoint is the number of a kept checkpoint.
+                          To fork the present state of a mounted workspace, request
+                          a save first.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      digest:
+                        description: digest makes the fork fail unless the checkpoint
+                          has this digest.
+                        maxLength: 71
+                        minLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        type: string
+                      workspace:
+                        description: workspace is the name of a Workspace in this
+                          namespace with the same user and policy. It may be a fork
+                          itself.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be the name of an object: lower-case letters,
+                            digits, ''-'' and ''.'''
+                          rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                    required:
+                    - checkpoint
+                    - workspace
+                    type: object
                   git:
                     description: git is as in the Workspace.
                     properties:
@@ -235,6 +279,17 @@ spec:
                     description: history is as in the Workspace.
                     minProperties: 1
                     properties:
+                      budget:
+                        description: |-
+                          budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
+                          Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
+                          lowered below the pinned checkpoints.
+                        maxLength: 32
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi
+                          rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') &&
+                            !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))
                       keepDaily:
                         description: keepDaily is for how many of the last days with
                           a save one checkpoint is kept. Defaults to 7.
@@ -315,6 +370,11 @@ spec:
                     required:
                     - name
                     type: object
+                  temporary:
+                    description: temporary is true for a temporary workspace whose
+                      deletion the controller has not seen. Its data is kept for a
+                      day.
+                    type: boolean
                 type: object
             required:
             - kind

@@ -48,6 +48,10 @@ spec:
       name: Last-Save
       priority: 1
       type: date
+    - jsonPath: .status.parent.name
+      name: Parent
+      priority: 1
+      type: string
     - jsonPath: .status.nodeName
       name: Node
       priority: 1
@@ -73,7 +77,7 @@ spec:
         description: |-
           Workspace is a writable copy that outlives its Pod: it is saved to the store, and continues in the next Pod
           that mounts it, on any node. One Pod has it at a time. Deleting it waits while it is mounted. Its files are then
-          retained, and a new Workspace with the same name and owner adopts them.
+          retained, and a new Workspace with the same name and owner adopts them, unless it is temporary.
         properties:
           apiVersion:
             description: |-
@@ -197,6 +201,43 @@ spec:
                 - fieldPath: .digest
                   message: requires before
                   rule: '!has(self.digest) || has(self.before)'
+              fork:
+                description: |-
+                  fork is a checkpoint of another Workspace, which keeps it until this one is purged. A fork is always temporary, and its
+                  default size is that of the other Workspace.
+                properties:
+                  checkpoint:
+                    description: checkpoint is the number of a kept checkpoint. To
+                      fork the present state of a mounted workspace, request a save
+                      first.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: digest makes the fork fail unless the checkpoint
+                      has this digest.
+                    maxLength: 71
+                    minLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    type: string
+                  workspace:
+                    description: workspace is the name of a Workspace in this namespace
+                      with the same user and policy. It may be a fork itself.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                required:
+                - checkpoint
+                - workspace
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: self == oldSelf
               fromTemplate:
                 description: |-
                   fromTemplate is true if the controller has created the object from a MountBinding's template. Until a node opens
@@ -289,6 +330,17 @@ spec:
                 description: history defines which checkpoints are kept.
                 minProperties: 1
                 properties:
+                  budget:
+                    description: |-
+                      budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
+                      Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
+                      lowered below the pinned checkpoints.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi
+                      rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi'))
+                        && !quantity(self).isGreaterThan(quantity('64Ti'))
                   keepDaily:
                     description: keepDaily is for how many of the last days with a
                       save one checkpoint is kept. Defaults to 7.
@@ -314,8 +366,9 @@ spec:
               idleTTLSeconds:
                 description: |-
                   idleTTLSeconds deletes the workspace once it has been unused for so long: since status.lastUsedAt, or since this
-                  object became ready if that is later. Its files are retained, as after kubectl delete. It is kept while a
-                  MountBinding names it, or anything is not saved; the condition Ready says why. Setting it needs the verb delete.
+                  object became ready if that is later. Its files are retained, unless it is temporary. It is kept while a
+                  MountBinding or a fork needs it, or anything is not saved; the condition Ready says why. Setting it needs the verb
+                  delete.
                 format: int32
                 maximum: 2147483647
                 minimum: 1
@@ -340,6 +393,34 @@ spec:
                     a lower-case repository and without a scheme or credentials
                   rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
                     : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+              pins:
+                description: |-
+                  pins are checkpoints that are kept until they are removed from this list. Together with the checkpoints that forks
+                  start from, they must fit history.budget, and be at most 16. status.pins shows the results.
+                items:
+                  description: Pin asks for a checkpoint to be kept.
+                  properties:
+                    checkpoint:
+                      description: checkpoint is the number of a kept checkpoint.
+                      format: int64
+                      maximum: 9007199254740991
+                      minimum: 1
+                      type: integer
+                    digest:
+                      description: digest makes the pin fail unless the checkpoint
+                        has this digest.
+                      maxLength: 71
+                      minLength: 71
+                      pattern: ^sha256:[0-9a-f]{64}$
+                      type: string
+                  required:
+                  - checkpoint
+                  type: object
+                maxItems: 16
+                type: array
+                x-kubernetes-list-map-keys:
+                - checkpoint
+                x-kubernetes-list-type: map
               policy:
                 default: default
                 description: |-
@@ -357,8 +438,8 @@ spec:
                 type: string
               rewind:
                 description: |-
-                  rewind asks for the content of an earlier checkpoint. A request that the object is created with is never carried
-                  out.
+                  rewind asks for the content of an earlier checkpoint, or promotes a fork. A request that the object is created with
+                  is never carried out.
                 properties:
                   cancel:
                     description: cancel withdraws the request. It then ends with the
@@ -377,6 +458,17 @@ spec:
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
+                  fork:
+                    description: |-
+                      fork makes the request a promotion: checkpoint and digest then belong to the Workspace with this name. That must be a
+                      fork of this workspace, or have the same status.parent. Its files replace this workspace's, and none are merged.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   request:
                     description: request must be higher than status.rewind.request.
                       The rewind has ended once that is at least as high.
@@ -392,8 +484,9 @@ spec:
                 - message: 'a request can only be canceled: raise its number'
                   rule: 'self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint
                     && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest)
-                    ? oldSelf.digest : "") && (has(self.cancel) && self.cancel ||
-                    !has(oldSelf.cancel) || !oldSelf.cancel)'
+                    ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") ==
+                    (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.cancel) &&
+                    self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
               saveIntervalSeconds:
                 description: saveIntervalSeconds is the time between saves while the
                   workspace is mounted and has changes. Defaults to 300.
@@ -474,6 +567,10 @@ spec:
                 - message: 'must name a writer: to continue without damaged files,
                     set acceptDamage'
                   rule: '!self.startsWith(''damaged-'')'
+              temporary:
+                description: temporary purges the files when the workspace is deleted,
+                  and gives idleTTLSeconds the default of a day.
+                type: boolean
               user:
                 description: user is the user that a service acts for, and the value
                   of $(user). Defaults to the author's name.
@@ -484,9 +581,15 @@ spec:
             x-kubernetes-validations:
             - message: 'the base cannot change: create another Workspace'
               rule: has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image)
-                && has(self.snapshot) == has(oldSelf.snapshot)
+                && has(self.snapshot) == has(oldSelf.snapshot) && has(self.fork) ==
+                has(oldSelf.fork)
+            - fieldPath: .temporary
+              message: 'cannot change: to keep a temporary workspace, take a snapshot
+                of it'
+              rule: (has(self.temporary) && self.temporary) == (has(oldSelf.temporary)
+                && oldSelf.temporary)
             - fieldPath: .user
-              message: 'the user cannot change: fork a snapshot of the workspace'
+              message: 'the user cannot change: start another Workspace from a snapshot'
               rule: 'has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
                 : !has(oldSelf.user)'
             - message: git.url and image.reference must not have variables, because
@@ -497,8 +600,9 @@ spec:
               message: cannot be withdrawn
               rule: '!has(oldSelf.abandon) || has(self.abandon) && self.abandon ==
                 oldSelf.abandon'
-            - message: at most one of the fields in [git image snapshot] may be set
-              rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)
+            - message: at most one of the fields in [git image snapshot fork] may
+                be set
+              rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)+(has(self.fork)?1:0)
                 <= 1
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
@@ -699,6 +803,12 @@ spec:
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
+                  promotedFrom:
+                    description: promotedFrom is set if a promotion has made it, and
+                      is the name of the fork whose content it has.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                   rewoundTo:
                     description: rewoundTo is set if a rewind has made it, and is
                       the number of the checkpoint whose content it has.
@@ -804,6 +914,36 @@ spec:
                 - reason
                 - request
                 type: object
+              droppedCheckpoints:
+                description: droppedCheckpoints is set once the history has exceeded
+                  its budget.
+                properties:
+                  count:
+                    description: count is how many there have been in all.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  lastDroppedAt:
+                    description: lastDroppedAt is the time of the last such drop.
+                    format: date-time
+                    type: string
+                required:
+                - count
+                - lastDroppedAt
+                type: object
+              forks:
+                description: |-
+                  forks are the names of the forks whose parent this workspace is. While there are any, their checkpoints stay, and
+                  its purge and its idle TTL wait.
+                items:
+                  description: Text is a short string that only a controller writes.
+                  maxLength: 1024
+                  minLength: 1
+                  type: string
+                maxItems: 256
+                type: array
+                x-kubernetes-list-type: atomic
               git:
                 description: |-
                   git has the commit, the branch and the depth of adopted data, if they are not those of spec.git, as when
@@ -882,6 +1022,14 @@ spec:
                   rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
                     && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                     -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+              historyBytes:
+                description: |-
+                  historyBytes is what the history counts against limits.stored: the budget that the policy has allowed, or more until
+                  the history has shrunk to a lowered budget.
+                format: int64
+                maximum: 9007199254740991
+                minimum: 1
+                type: integer
               imageDigest:
                 description: imageDigest is the digest that the base image had at
                   the first mount.
@@ -960,6 +1108,75 @@ spec:
                 maxLength: 1024
                 minLength: 1
                 type: string
+              parent:
+                description: parent is set for a fork. Its base and its snapshot are
+                  those of the parent.
+                properties:
+                  checkpoint:
+                    description: checkpoint is the number of the checkpoint.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  diskBytes:
+                    description: diskBytes is the most that the checkpoint takes on
+                      a node, and counts against limits.nodeDisk.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  name:
+                    description: name is that of the Workspace which stores the checkpoint.
+                      That may have been deleted since.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                required:
+                - checkpoint
+                - name
+                type: object
+              pins:
+                description: pins lists the checkpoints that a user has pinned, and
+                  the entries of spec.pins that are refused.
+                items:
+                  description: PinStatus is the result of a [Pin].
+                  properties:
+                    adopted:
+                      description: |-
+                        adopted is true if an earlier Workspace has pinned the checkpoint, and spec.pins has never listed it. To unpin the
+                        checkpoint, add it there, wait until this field is unset, and remove it.
+                      type: boolean
+                    checkpoint:
+                      description: checkpoint is the number of a kept checkpoint.
+                      format: int64
+                      maximum: 9007199254740991
+                      minimum: 1
+                      type: integer
+                    digest:
+                      description: digest makes the pin fail unless the checkpoint
+                        has this digest.
+                      maxLength: 71
+                      minLength: 71
+                      pattern: ^sha256:[0-9a-f]{64}$
+                      type: string
+                    message:
+                      description: message describes a refusal.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    reason:
+                      description: reason is Pinned, or why the pin is refused. A
+                        refusal is final until the entry is removed from spec.pins.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                  required:
+                  - checkpoint
+                  - reason
+                  type: object
+                maxItems: 32
+                type: array
+                x-kubernetes-list-type: atomic
               podName:
                 description: podName is the Pod that has the workspace, until its
                   final save is stored.
@@ -977,7 +1194,7 @@ spec:
               recovered:
                 description: |-
                   recovered lists the changes that writers have stored after a takeover. To get at them, take a MountSnapshot
-                  with spec.workspace.recovered, and fork it.
+                  with spec.workspace.recovered, and mount that.
                 items:
                   description: RecoveredChanges is the whole workspace as a writer
                     had it when it noticed a takeover.
@@ -1040,6 +1257,12 @@ spec:
                         maximum: 9007199254740991
                         minimum: 1
                         type: integer
+                      promotedFrom:
+                        description: promotedFrom is set if a promotion has made it,
+                          and is the name of the fork whose content it has.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
                       rewoundTo:
                         description: rewoundTo is set if a rewind has made it, and
                           is the number of the checkpoint whose content it has.
@@ -1092,6 +1315,12 @@ spec:
                         maximum: 9007199254740991
                         minimum: 1
                         type: integer
+                      promotedFrom:
+                        description: promotedFrom is set if a promotion has made it,
+                          and is the name of the fork whose content it has.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
                       rewoundTo:
                         description: rewoundTo is set if a rewind has made it, and
                           is the number of the checkpoint whose content it has.
@@ -1161,6 +1390,12 @@ spec:
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
+                  promotedFrom:
+                    description: promotedFrom is set if a promotion has made it, and
+                      is the name of the fork whose content it has.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                   rewoundTo:
                     description: rewoundTo is set if a rewind has made it, and is
                       the number of the checkpoint whose content it has.

@@ -37,7 +37,7 @@ func newForkRecord(m desiredMount) forkRecord {
 }
 
 func (f forkRecord) describes(m grant.Mount) bool {
-	return m.Target == f.Target && m.User == f.User && m.Snapshot == f.Snapshot.ForkRef()
+	return m.Target == f.Target && m.User == f.User && m.Snapshot == f.Snapshot.ContentRef()
 }
 
 // forksOf returns the records of the forks that a Pod is granted, or of which it may have a copy.

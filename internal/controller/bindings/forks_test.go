@@ -158,7 +158,7 @@ func TestAForksSnapshotIsForgottenWithItsCopy(t *testing.T) {
 	}
 	s := f.reportSnapshot(v1alpha1.ReasonStored)
 	f.createFork()
-	if f.expectGrant(f.pod, "app"); f.grantOf(f.pod).Mounts[0].Snapshot != s.ForkRef() {
+	if f.expectGrant(f.pod, "app"); f.grantOf(f.pod).Mounts[0].Snapshot != s.ContentRef() {
 		t.Errorf("the grant is %+v", f.grantOf(f.pod))
 	}
 }
@@ -190,7 +190,7 @@ func TestAForkWithoutChangesToKeepMovesToARetakenSnapshot(t *testing.T) {
 			expect(f.entry.Snapshot)
 			event(f)
 			for range 2 { // the second time without the agent's status
-				expect(retaken.ForkRef())
+				expect(retaken.ContentRef())
 			}
 		})
 	}

@@ -73,7 +73,7 @@ func (s *shared) admit(pod *corev1.Pod, spec mountSpec, discards grant.Discards)
 		a.refusal = spec.permission.denial
 	case spec.Snapshot != nil:
 		if a = s.findSnapshot(pod, spec, discards); a.refusal == nil {
-			m = spec.Fork(a.snapshot)
+			m = spec.FromSnapshot(a.snapshot)
 		}
 	case spec.Workspace != nil:
 		m, a = s.findWorkspace(pod, spec)

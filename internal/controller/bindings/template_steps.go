@@ -180,7 +180,7 @@ func (s *shared) mayHaveData(w *v1alpha1.Workspace) bool {
 		return false
 	}
 	base := s.cachedSnapshot(w.Namespace, w.Spec.Snapshot.Name)
-	return access.CheckSnapshot(w.Spec.Snapshot.Name, base) != nil || base.ForkRef() != w.Status.Snapshot.Ref
+	return access.CheckSnapshot(w.Spec.Snapshot.Name, base) != nil || base.ContentRef() != w.Status.Snapshot.Ref
 }
 
 // checkUpdate returns a problem unless w may get the template's settings.

@@ -68,7 +68,7 @@ func RootOf(digest v1alpha1.Digest) pack.Digest {
 
 // SnapshotEntry describes a snapshot's copy as a grant entry. Its base is unset until the copy has been selected.
 func SnapshotEntry(s *v1alpha1.MountSnapshot) grant.Mount {
-	m := v1alpha1.Mount{Target: s.Spec.Target, Snapshot: &v1alpha1.SnapshotSource{}}.Fork(s)
+	m := v1alpha1.Mount{Target: s.Spec.Target, Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(s)
 	m.Snapshot = s.Ref()
 	return m
 }

@@ -359,8 +359,8 @@ func namespaceIsRestored(r *retaining) {
 		r.setAnnotation(r.waitForRetained(releaseNamespace, team, id, v1alpha1.RetainedOtherNamespace), v1alpha1.AdoptIntoAnnotation, second.UID)
 	}
 	r.expectAdopted(w, old)
-	if r.waitFor(s, v1alpha1.ReasonStored); s.ForkRef() != oldSnapshot.ForkRef() {
-		r.Errorf("the snapshot is %s, want %s", s.ForkRef(), oldSnapshot.ForkRef())
+	if r.waitFor(s, v1alpha1.ReasonStored); s.ContentRef() != oldSnapshot.ContentRef() {
+		r.Errorf("the snapshot is %s, want %s", s.ContentRef(), oldSnapshot.ContentRef())
 	}
 	r.waitUntilGone(retained)
 

@@ -271,7 +271,7 @@ func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
 	fork.StartFrom(w.Spec.Access, base)
 	isOfAnotherUser := fork.Snapshot != ""
 	w.Status.Base = base.Status.Base
-	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ForkRef(), Bytes: base.StoredBytes(), DiskBytes: base.Status.DiskBytes, Shared: isOfAnotherUser}
+	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ContentRef(), Bytes: base.StoredBytes(), DiskBytes: base.Status.DiskBytes, Shared: isOfAnotherUser}
 }
 
 // linkSnapshot gives a workspace its own names for the packs of its base snapshot, which may then be deleted. It returns

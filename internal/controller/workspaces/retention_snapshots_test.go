@@ -63,7 +63,7 @@ func snapshotAdopts(f *workspaces) {
 	s.Status = old.Status // some tools restore that too
 	f.must(f.api.Status().Update(f.Context(), s))
 	f.expect(s, v1alpha1.ReasonStored, "earlier")
-	got, want := v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.Fork(s), v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.Fork(old)
+	got, want := v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(s), v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(old)
 	if got != want || got.Kind != grant.KindEmpty || f.isRequested(s) || f.head(s).IsDeleted() {
 		f.Errorf("a fork is %+v, want %+v; the head is %+v", got, want, f.head(s))
 	}

@@ -266,7 +266,7 @@ func adoptionWithoutBaseSnapshot(f *workspaces) {
 	f.retain(old) // no node has opened it, but it has the only copy of its base
 	w := f.recreate(old)
 	f.expectAdopted(w, old)
-	if f.hasDir(s) || w.Status.Snapshot.Ref != s.ForkRef() || !f.head(w).Snapshot.Exists() {
+	if f.hasDir(s) || w.Status.Snapshot.Ref != s.ContentRef() || !f.head(w).Snapshot.Exists() {
 		f.Errorf("the status is %+v", w.Status)
 	}
 	f.edit(w, func(spec *v1alpha1.WorkspaceSpec) { spec.Abandon = w.UID })

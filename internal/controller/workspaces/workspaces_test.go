@@ -519,7 +519,7 @@ func snapshotIsMerged(f *workspaces) {
 	f.clock.Step(retentionTime)
 	f.save(f.store.SeriesOf(fork), "second", 600<<10)
 	f.release(fork, "b")
-	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ForkRef() || fork.StoredBytes() != 3*16<<20+s.StoredBytes() {
+	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ContentRef() || fork.StoredBytes() != 3*16<<20+s.StoredBytes() {
 		f.Fatalf("the fork has %+v", fork.Status)
 	}
 	f.expectFiles(f.snapshotOf(fork, ""), "first", "second")

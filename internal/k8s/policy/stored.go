@@ -62,7 +62,7 @@ func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size int6
 	var entry grant.Mount
 	switch o := stored.(type) {
 	case *v1alpha1.MountSnapshot:
-		entry = m.Fork(o)
+		entry = m.FromSnapshot(o)
 		vars.Namespace = o.Namespace
 	case *v1alpha1.Workspace:
 		entry = m.Resume(o)

@@ -7,8 +7,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// LacksGit reports whether the base is a commit whose files are not stored.
-func (r Record) LacksGit() bool { return r.Base.Kind == grant.KindGit && !r.Git.Exists() }
+// LacksGit reports whether the base is a commit whose files are not stored. Those of a fork are in its parent.
+func (r Record) LacksGit() bool {
+	return r.Base.Kind == grant.KindGit && !r.Git.Exists() && !r.IsFork()
+}
 
 // HasDamagedGit reports whether a pack of the Git base is known to be damaged or missing.
 func (r Record) HasDamagedGit() bool {

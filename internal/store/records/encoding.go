@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"regexp"
 	"slices"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -70,7 +72,7 @@ func decodeBody(body []byte, number int64) (Record, error) {
 		return Record{}, ErrNewer
 	}
 	hasInvalidPack := slices.ContainsFunc(r.AllPacks(), isInvalid)
-	if err != nil || r.Number != number || hasInvalidPack {
+	if err != nil || r.Number != number || hasInvalidPack || r.namesInvalidDirectory() {
 		return Record{}, fmt.Errorf("%w: %s is not a valid record", ErrDamaged, recordName(number))
 	}
 	return r, nil
@@ -82,4 +84,13 @@ func isInvalid(p pack.Pack) bool {
 	hasValidSize := p.Size >= 0 && p.Size <= maxSize
 	hasValidCount := p.Chunks >= 0 && p.Chunks <= p.Size
 	return !packName.MatchString(p.Name) || !hasValidSize || !hasValidCount
+}
+
+// optionalID matches the ID of a directory, and the empty string.
+var optionalID = regexp.MustCompile(`\A[a-z0-9-]{0,64}\z`)
+
+// namesInvalidDirectory keeps a hostile record from naming a directory of another namespace.
+func (r Record) namesInvalidDirectory() bool {
+	ids := slices.AppendSeq([]string{r.Object.Parent.ID, r.Object.Origin.Fork.ID, r.Rewind.Fork.ID}, maps.Keys(r.Forks()))
+	return slices.ContainsFunc(ids, func(id string) bool { return !optionalID.MatchString(id) })
 }

@@ -30,6 +30,8 @@ type Record struct {
 	KeepTombstone bool `json:"keep_tombstone,omitempty"`
 	// Keep applies from the next checkpoint or prune on.
 	Keep Keep `json:"keep,omitzero"`
+	// Pins are sorted by their checkpoints.
+	Pins []Pin `json:"pins,omitempty"`
 
 	// Rewind and Drop are the last requests of their kinds. The holder of the lock carries out a pending one.
 	Rewind Rewind `json:"rewind,omitzero"`
@@ -60,11 +62,22 @@ type Record struct {
 	NeedsFullSave bool `json:"needs_full_save,omitempty"`
 	// Pruned is what Packs held after the last prune. Their growth since then makes the next one due.
 	Pruned Totals `json:"pruned,omitzero"`
+	// Dropped reports the checkpoints that did not fit the history's budget.
+	Dropped Dropped `json:"dropped,omitzero"`
 
 	// Missing is set by [Series.Head], and lists the names of the record's packs that are absent or have another size.
 	Missing []string `json:"-"`
 	// Listing is the zero value unless [Series.Head] has returned the record.
 	Listing Listing `json:"-"`
+}
+
+// Dropped reports the checkpoints that Keep asked for, but that were dropped for space. The zero value means none.
+type Dropped struct {
+	// Count is how many there have been in all.
+	Count int64 `json:"count"`
+	// Time is that of the last such drop, and Newest the highest number among its checkpoints.
+	Time   time.Time `json:"time"`
+	Newest int64     `json:"newest"`
 }
 
 // Totals sums up a list of packs.
@@ -99,10 +112,13 @@ type Object struct {
 	// NamespaceUID and Cluster, the UID of its namespace kube-system, change only with an administrator's permission.
 	NamespaceUID string `json:"namespace_uid,omitempty"`
 	Cluster      string `json:"cluster,omitempty"`
-	// Size is that of a workspace, or of the copy that a snapshot is taken of, in bytes.
-	Size   int64  `json:"size,omitempty"`
-	Origin Origin `json:"origin,omitzero"`
-	// Temporary is true for a snapshot that is not retained. ExpiresAt, if set, ends the retention of any other.
+	// Size is that of a workspace, or of the one that a snapshot is taken of, in bytes.
+	Size int64 `json:"size,omitempty"`
+	// HistoryBudget is in bytes, or 0 for the default. See grant.HistoryBudget.
+	HistoryBudget int64  `json:"history_budget,omitempty"`
+	Origin        Origin `json:"origin,omitzero"`
+	Parent        Parent `json:"parent,omitzero"`
+	// Temporary is true for a workspace that is not retained. ExpiresAt, if set, ends the retention of a snapshot.
 	Temporary bool      `json:"temporary,omitempty"`
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 }
@@ -118,6 +134,17 @@ type Origin struct {
 	// Snapshot is "NAME@ID@DIGEST" of a workspace's base snapshot. SnapshotIsShared is true if that is another user's.
 	Snapshot         string `json:"snapshot,omitempty"`
 	SnapshotIsShared bool   `json:"snapshot_is_shared,omitempty"`
+	// Fork is the checkpoint that a fork has started from: that of its parent, or one of another fork.
+	Fork CheckpointRef `json:"fork,omitzero"`
+}
+
+// CheckpointRef names a checkpoint in another directory of the same namespace. The zero value means none.
+type CheckpointRef struct {
+	// ID is that of the directory, and Name that of its Workspace.
+	ID         string      `json:"id"`
+	Name       string      `json:"name"`
+	Checkpoint int64       `json:"checkpoint"`
+	Root       pack.Digest `json:"root"`
 }
 
 // Writer is a node's copy of a workspace.
@@ -160,6 +187,8 @@ type Checkpoint struct {
 	Previous int64 `json:"previous,omitempty"`
 	// RewoundTo is the number of the checkpoint whose content it has, if a rewind has added it.
 	RewoundTo int64 `json:"rewound_to,omitempty"`
+	// PromotedFrom is the name of the fork whose content it has, if a promotion has added it.
+	PromotedFrom string `json:"promoted_from,omitempty"`
 	// UndoSaves is for how many more saves it is kept as the state before the last rewind.
 	UndoSaves int `json:"undo_saves,omitempty"`
 }

@@ -15,6 +15,8 @@ import (
 const (
 	// ReasonNotFound is for a request that names a checkpoint which is not kept.
 	ReasonNotFound = "CheckpointNotFound"
+	// ReasonPinned is for a drop of history that would take a pinned checkpoint.
+	ReasonPinned = "CheckpointPinned"
 	// ReasonBusy is for the rewind of a workspace that a process uses.
 	ReasonBusy = "WorkspaceBusy"
 	// ReasonDamaged is for a request that needs damaged data.
@@ -63,6 +65,8 @@ type Rewind struct {
 	Result
 	// Target is the number of the checkpoint to return to, unless the request has failed.
 	Target int64 `json:"target,omitempty"`
+	// Fork is set if the request is a promotion, and names the checkpoint whose content the workspace gets.
+	Fork CheckpointRef `json:"fork,omitzero"`
 	// After a success, Checkpoint is the one that it has added, and Previous is the one that was the newest until then.
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 	Previous   Checkpoint `json:"previous,omitzero"`
@@ -86,6 +90,16 @@ func (r *Record) RequestRewind(request, target int64, root pack.Digest) error {
 		return r.FailRewind(request, ReasonNotFound, err.Error())
 	}
 	r.Rewind = Rewind{Result: Result{Request: request, Pending: true}, Target: target}
+	return nil
+}
+
+// RequestPromotion makes a rewind to the checkpoint of a fork pending, in place of any earlier rewind. The fork's parent
+// must be this workspace, or be the same as this workspace's.
+func (r *Record) RequestPromotion(request int64, fork CheckpointRef) error {
+	if request <= r.Rewind.Request {
+		return ErrUnchanged
+	}
+	r.Rewind = Rewind{Result: Result{Request: request, Pending: true}, Fork: fork}
 	return nil
 }
 

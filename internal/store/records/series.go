@@ -251,6 +251,11 @@ func (s Series) Release(ctx context.Context, writer string) error {
 	return err
 }
 
+// Sibling returns the series of another directory in the same namespace, for a reader. s must be a directory's own.
+func (s Series) Sibling(id string) Series {
+	return Series{Storage: s.Storage, Dir: path.Join(path.Dir(s.Dir), id), Tables: s.Tables}
+}
+
 // Recovered returns the series of what the writer with this ID has saved since it was superseded. That writer commits
 // the first record itself.
 func (s Series) Recovered(writer string) Series {
