@@ -1,6 +1,7 @@
 package checkpoints
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -92,9 +93,9 @@ func SaveReleased(ctx context.Context, series records.Series, note string) (reco
 func storedBase(r records.Record) (_ grant.Base, isStored bool) {
 	origin := r.Object.Origin
 	switch {
-	case r.LacksGit():
+	case r.LacksGit(), r.NeedsStart():
 		return grant.Base{}, false
-	case r.Snapshot.Exists():
+	case r.IsFork(), r.Snapshot.Exists():
 		return r.Base, true
 	case origin.Snapshot != "":
 		return grant.Base{}, false
@@ -114,6 +115,6 @@ func writeUnchanged(ctx context.Context, to pack.Sink, series records.Series) (r
 	if bases.Head.Newest().Exists() {
 		return records.Checkpoint{}, records.ErrConflict
 	}
-	result, err := layer.Unchanged(ctx, to, bases.Head.Base, bases.Snapshot)
+	result, err := layer.Unchanged(ctx, to, bases.Head.Base, cmp.Or(bases.Pinned, bases.Snapshot))
 	return records.Checkpoint{Root: result.Root, DiskBytes: result.Header.DiskBytes}, err
 }

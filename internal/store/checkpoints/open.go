@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -68,15 +69,18 @@ func liveHead(ctx context.Context, series records.Series) (records.Record, error
 type Opened struct {
 	layer.Content
 	Checkpoint records.Checkpoint
-	// Record lists the checkpoint. Head lists the base layers, and differs from it only for recovered changes.
+	// Record lists the checkpoint. Head is that of the directory, and differs from it only for recovered changes.
 	Record, Head records.Record
+	// Bases is the zero value after [OpenChanges].
+	Bases Bases
 
 	changes *source
-	sources []*source
+	heads   []records.Record
+	closers []func()
 }
 
 // Open returns a checkpoint, and reads no pack yet. Errors: ErrNoCheckpoint, records.ErrPurged, and those of
-// records.Series.Head.
+// records.Series.Head and [FindBases].
 func Open(ctx context.Context, ref Ref) (*Opened, error) {
 	bases, err := OpenBases(ctx, ref)
 	if err != nil {
@@ -88,6 +92,34 @@ func Open(ctx context.Context, ref Ref) (*Opened, error) {
 // OpenBases opens the base layers of a series, which need not exist. It ignores ref.Number, and leaves Checkpoint and
 // Changes zero. [Opened.Other] adds a checkpoint.
 func OpenBases(ctx context.Context, ref Ref) (*Opened, error) {
+	o, err := openRecords(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	if o.Bases, err = FindBases(ctx, ref.Series, o.Head); err != nil {
+		return nil, err
+	}
+	if o.Head.IsFork() {
+		o.heads = append(o.heads, o.Bases.Head)
+	}
+	o.Pinned = o.addLayer(o.Bases.Pinned)
+	o.Snapshot = o.addLayer(o.Bases.Head.Snapshot)
+	o.Base = o.addLayer(o.Bases.Head.Git)
+	return o, nil
+}
+
+// OpenChanges returns a checkpoint without its base layers, and so does not read the parent of a fork. Errors:
+// ErrNoCheckpoint, records.ErrPurged, and those of records.Series.Head.
+func OpenChanges(ctx context.Context, ref Ref) (*Opened, error) {
+	o, err := openRecords(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	return o.Other(ref.Number, ref.Digest)
+}
+
+// openRecords returns an Opened without any layer.
+func openRecords(ctx context.Context, ref Ref) (*Opened, error) {
 	head, err := ref.head(ctx)
 	if err != nil {
 		return nil, err
@@ -99,10 +131,29 @@ func OpenBases(ctx context.Context, ref Ref) (*Opened, error) {
 	}
 	changes := &source{series: ref.ownSeries(), indexes: ref.Indexes, packs: record.Packs, number: record.Number}
 	changes.packsOf = func(r records.Record) []pack.Pack { return r.Packs }
-	o := &Opened{Record: record, Head: head, changes: changes, sources: []*source{changes}}
-	o.Snapshot = o.addLayer(ref.Series, head.Snapshot)
-	o.Base = o.addLayer(ref.Series, head.Git)
+	o := &Opened{Record: record, Head: head, changes: changes, heads: []records.Record{head}, closers: []func(){changes.close}}
+	if ref.Recovered != "" {
+		o.heads = append(o.heads, record)
+	}
 	return o, nil
+}
+
+// Heads returns each record whose packs a read may open, so that a caller can reserve the memory for their indexes.
+func (o *Opened) Heads() []records.Record { return o.heads }
+
+// Start returns the state in which the workspace was created. That is the first checkpoint of a fork of a fork, and
+// otherwise o, which must be a result of [OpenBases]. Errors: ErrNoCheckpoint.
+func (o *Opened) Start() (*Opened, error) {
+	if !o.Head.IsForkOfFork() {
+		return o, nil
+	}
+	for _, pin := range o.Record.Pins {
+		if pin.IsStart {
+			return o.Other(pin.Checkpoint, pack.Digest{})
+		}
+	}
+	// The base layers are no substitute: they contain the files that the fork's origin had deleted.
+	return nil, ErrNoCheckpoint
 }
 
 // Other returns another checkpoint of o.Record, or the newest for the number 0. It shares the packs' indexes with o, and
@@ -149,23 +200,23 @@ func (c checkpointSource) Get(ctx context.Context, d pack.Digest, buf []byte) ([
 	return nil, readErr
 }
 
-func (o *Opened) addLayer(series records.Series, l records.Layer) *layer.Tree {
+func (o *Opened) addLayer(l records.Layer) *layer.Tree {
 	if !l.Exists() {
 		return nil
 	}
-	chunks := layerSource(series, l)
-	o.sources = append(o.sources, chunks)
-	return &layer.Tree{Chunks: chunks, Root: l.Root}
+	tree, closeLayer := o.Bases.OpenLayer(l)
+	o.closers = append(o.closers, closeLayer)
+	return &tree
 }
 
 // Close frees the memory of the packs' indexes.
 func (o *Opened) Close() {
-	for _, s := range o.sources {
-		s.close()
+	for _, closeSource := range o.closers {
+		closeSource()
 	}
 }
 
-// OpenLayer returns a base layer of a series, and reads no pack yet.
+// OpenLayer returns a base layer or a pinned checkpoint of a series, and reads no pack yet.
 func OpenLayer(series records.Series, l records.Layer) (_ layer.Tree, closeLayer func()) {
 	chunks := layerSource(series, l)
 	return layer.Tree{Chunks: chunks, Root: l.Root}, chunks.close
@@ -175,6 +226,10 @@ func layerSource(series records.Series, l records.Layer) *source {
 	packsOf := func(r records.Record) []pack.Pack {
 		if r.Git.Root == l.Root { // a damaged Git base may have been stored again
 			return r.Git.Packs
+		}
+		isCheckpoint := slices.ContainsFunc(r.Checkpoints, func(c records.Checkpoint) bool { return c.Root == l.Root })
+		if isCheckpoint { // a prune may have moved its chunks
+			return r.Packs
 		}
 		return l.Packs
 	}

@@ -19,11 +19,14 @@ type SnapshotOptions struct {
 	WithoutBase bool
 	// Progress, unless it is nil, is called after each pack with the bytes of the checkpoint. Its error ends the copy.
 	Progress func(done, total int64) error
+	// AdmitMerge, unless it is nil, is called before the layers are merged, which is the step that takes the most memory.
+	// It may wait. release is called before any file data is copied.
+	AdmitMerge func(context.Context) (release func(), err error)
 }
 
-// Snapshot stores a checkpoint, merged with its base snapshot, as the content of a snapshot's directory in the same
-// storage. It verifies every chunk, links the packs that it uses entirely, and rewrites the others, which hold deleted
-// files. The source's writer may save and prune meanwhile.
+// Snapshot stores a checkpoint as the content of a snapshot's directory in the same storage. It merges the checkpoint with
+// its base snapshot, and that of a fork with its parent's. It verifies every chunk, links the packs that it uses entirely,
+// and rewrites the others, which hold deleted files. The writers of the source and its parent may save and prune meanwhile.
 //
 // Errors: *DamageError, pack.ErrLimit, layer.ErrTooLarge, and those of [Open] and [CreateSnapshot].
 func Snapshot(ctx context.Context, from Ref, to records.Series, o SnapshotOptions) (created records.Record, err error) {
@@ -49,16 +52,26 @@ func (d *Draft) copyFrom(ctx context.Context, from Ref, o SnapshotOptions) error
 	defer source.Close()
 	d.Base = source.Head.Base
 	if !o.WithoutBase {
-		if err := d.LinkGit(ctx, from.Series, source.Head.Git); err != nil {
-			return err
+		if err := d.LinkGit(ctx, source.Bases.Series, source.Bases.Head.Git); err != nil {
+			return explainCopyError(ctx, from, source, err)
 		}
 	}
-	copyErr := d.copyCheckpoint(ctx, from, source, o)
+	return explainCopyError(ctx, from, source, d.copyCheckpoint(ctx, from, source, o))
+}
+
+// explainCopyError finds out why a copy of source has lacked data, and returns records.ErrConflict for a prune and a
+// *DamageError for damage. It returns any other copyErr, and nil, as it is.
+func explainCopyError(ctx context.Context, from Ref, source *Opened, copyErr error) error {
 	if lacksData := errors.Is(copyErr, pack.ErrDamaged) || errors.Is(copyErr, fs.ErrNotExist); !lacksData {
 		return copyErr
 	}
 	if err := checkNotPruned(ctx, from.ownSeries(), source.Record); err != nil {
 		return err
+	}
+	if source.Pinned != nil {
+		if err := explainInParent(ctx, source.Bases); err != nil {
+			return source.Bases.attribute(err)
+		}
 	}
 	from.Number = source.Checkpoint.Number
 	if err := explainDamage(ctx, from); err != nil {
@@ -67,34 +80,38 @@ func (d *Draft) copyFrom(ctx context.Context, from Ref, o SnapshotOptions) error
 	return copyErr
 }
 
+func explainInParent(ctx context.Context, b Bases) error {
+	if err := checkNotPruned(ctx, b.Series, b.Head); err != nil {
+		return err
+	}
+	return explainDamage(ctx, Ref{Series: b.Series, Number: b.parent.Checkpoint})
+}
+
 func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o SnapshotOptions) error {
+	bases := source.Bases
 	others := origins{
 		{dir: from.ownSeries().Packs(), packs: source.Record.Packs},
-		{dir: from.Series.Packs(), packs: source.Head.Snapshot.Packs},
+		{dir: bases.Series.Packs(), packs: bases.Pinned.Packs},
+		{dir: bases.Series.Packs(), packs: bases.Head.Snapshot.Packs},
 	}
 	defer others.close()
 	if err := others.open(ctx); err != nil {
 		return err
 	}
-	tree := layer.Tree{Chunks: others, Root: source.Checkpoint.Root}
-	if source.Snapshot != nil {
-		snapshot := layer.Tree{Chunks: others, Root: source.Snapshot.Root}
-		merged, err := d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) { return layer.Merge(ctx, to, snapshot, tree, nil) })
-		if err != nil {
-			return fmt.Errorf("merging the workspace with its base snapshot: %w", err)
-		}
-		tree = merged
+	tree, err := d.merge(ctx, source.Content, others, o)
+	if err != nil {
+		return fmt.Errorf("merging the checkpoint with its base layers: %w", err)
 	}
 	header, err := layer.ReadHeader(ctx, tree)
 	if err != nil {
 		return fmt.Errorf("reading the checkpoint's root: %w", err)
 	}
 	if header.Git != d.GitRoot() {
-		pinned, err := d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) { return layer.WithGit(ctx, to, tree, d.GitRoot()) })
+		withGit, err := d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) { return layer.WithGit(ctx, to, tree, d.GitRoot()) })
 		if err != nil {
 			return fmt.Errorf("writing the snapshot's root: %w", err)
 		}
-		tree = pinned
+		tree = withGit
 	}
 	// A snapshot can be shared, so it has neither the note nor the numbers of the workspace's history.
 	d.checkpoint = source.Checkpoint.SameContent()
@@ -102,6 +119,30 @@ func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o 
 	d.checkpoint.Root = tree.Root
 	d.checkpoint.DiskBytes = header.DiskBytes
 	return d.gather(ctx, others, o.Progress)
+}
+
+// merge returns one tree for all layers of c above its base. It reads them from chunks, whose indexes are in memory already.
+func (d *Draft) merge(ctx context.Context, c layer.Content, chunks pack.Source, o SnapshotOptions) (layer.Tree, error) {
+	layers := layer.Content{Changes: layer.Tree{Chunks: chunks, Root: c.Changes.Root}}
+	if c.Pinned == nil && c.Snapshot == nil {
+		return layers.Changes, nil
+	}
+	if c.Pinned != nil {
+		layers.Pinned = &layer.Tree{Chunks: chunks, Root: c.Pinned.Root}
+	}
+	if c.Snapshot != nil {
+		layers.Snapshot = &layer.Tree{Chunks: chunks, Root: c.Snapshot.Root}
+	}
+	return d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) {
+		if o.AdmitMerge != nil {
+			release, err := o.AdmitMerge(ctx)
+			if err != nil {
+				return layer.Result{}, err
+			}
+			defer release()
+		}
+		return layer.Merge(ctx, to, layers, nil)
+	})
 }
 
 // writeTree adds packs with the chunks that write stores. The tree that it returns can read only those.

@@ -23,7 +23,7 @@ import (
 type (
 	// Tree is one stored layer: the digest of its root, and the source of its chunks.
 	Tree = format.Tree
-	// Content is the stored layers of a writable copy: its changes, its base snapshot and its Git base.
+	// Content is the stored layers of a writable copy: its changes, and the base layers beneath them.
 	Content = format.Content
 	// Header describes a tree: its base, its owner and its totals.
 	Header = format.Header

@@ -8,20 +8,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
-// Merge stores one tree, which needs only the base, from changes and the snapshot that was their lower layer. The root
-// of snapshot is zero if there was none, and omitted may be nil. The header is that of changes, with other totals.
+// Merge stores one tree with the effect of c.Changes, c.Pinned and c.Snapshot, which applies to what lay beneath those.
+// It ignores c.Base, and omitted may be nil. The header is that of the changes, with other totals.
 //
 // It writes the root chunk and the directories. The data of the files and their lists stay where they are, and are not
 // read. After an error, the caller discards what was written.
 //
 // Errors: ErrDamaged, ErrTooLarge, and those of the chunks and of to.
-func Merge(ctx context.Context, to pack.Sink, snapshot, changes Tree, omitted Omitted) (Result, error) {
-	lower := &snapshot
-	if snapshot.Root.IsZero() {
-		lower = nil
-	}
+func Merge(ctx context.Context, to pack.Sink, c Content, omitted Omitted) (Result, error) {
 	tables := format.MergeBudget
-	l, err := format.OpenLayers(ctx, changes, lower, &tables)
+	l, err := format.OpenLayers(ctx, c, &tables)
 	if err != nil {
 		return Result{}, err
 	}

@@ -78,7 +78,6 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 			}
 			v, base := mountOverlay(t, newDisk(t, "128M"), "", m.Root), readTree(t, m.Root)
 			baseTree, _ := saveDirectory(t, v.chunks, m.Root)
-			var snapshot layer.Tree
 			for range 4 {
 				lower := readTree(t, v.path)
 				for range 1 + m.IntN(4) {
@@ -87,12 +86,12 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 					wantChanges(t, base, readTree(t, v.path), diff(t, v.content()))
 					wantMergedView(t, v, baseTree)
 				}
-				merged, err := layer.Merge(t.Context(), v.chunks, snapshot, v.saved, nil)
+				merged, err := layer.Merge(t.Context(), v.chunks, v.content(), nil)
 				check(t, err)
 				want, both := readTree(t, v.path), []layer.Tree{{Chunks: v.chunks, Root: merged.Root}, v.snapshot()}
 				m.Shuffle(2, func(i, j int) { both[i], both[j] = both[j], both[i] })
 				for _, f := range both {
-					v, snapshot = v.fork(f), f
+					v = v.fork(f)
 					wantTree(t, want, readTree(t, v.path), setID)
 					wantChanges(t, base, want, diff(t, layer.Content{Changes: f}))
 				}

@@ -10,16 +10,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
-// Unchanged stores the tree of a copy without changes, without mounting it. Its root gets the attributes of the base
-// snapshot's, unless that is nil. Otherwise it belongs to the owner of any mount, and everyone may read it, as on any
-// base but an image.
+// Unchanged stores the tree of a copy without changes, without mounting it. Its root gets the attributes of the root of
+// lower, which is a fork's pinned checkpoint or else the base snapshot. If lower is nil, the root belongs to the owner of
+// any mount, and everyone may read it, as on any base but an image.
 //
-// Errors: ErrDamaged, and those of the snapshot's chunks and of to.
-func Unchanged(ctx context.Context, to pack.Sink, base grant.Base, snapshot *Tree) (Result, error) {
+// Errors: ErrDamaged, and those of the chunks and of to.
+func Unchanged(ctx context.Context, to pack.Sink, base grant.Base, lower *Tree) (Result, error) {
 	header := Header{Base: base}
 	root := format.Entry{Mode: format.TypeDir | 0o755, Seconds: time.Now().Unix()}
-	if snapshot != nil {
-		below, err := format.Open(ctx, *snapshot)
+	if lower != nil {
+		below, err := format.Open(ctx, *lower)
 		if err != nil {
 			return Result{}, err
 		}

@@ -37,6 +37,15 @@ type Parent struct {
 // IsFork reports whether the checkpoints lie above one of a parent.
 func (r Record) IsFork() bool { return r.Object.Parent.ID != "" }
 
+// IsForkOfFork reports whether the fork starts with a copy of another fork's checkpoint.
+func (r Record) IsForkOfFork() bool {
+	origin := r.Object.Origin.Fork
+	return origin.ID != "" && origin.ID != r.Object.Parent.ID
+}
+
+// NeedsStart reports whether a fork of a fork still lacks its first checkpoint.
+func (r Record) NeedsStart() bool { return r.IsForkOfFork() && !r.Newest().Exists() }
+
 // Pin keeps a checkpoint for as long as any of its three reasons applies.
 type Pin struct {
 	Checkpoint int64 `json:"checkpoint"`

@@ -97,10 +97,10 @@ type walker struct {
 	tables       format.Budget
 }
 
-// newWalker returns a walker for the changes of c, merged with those of its snapshot.
+// newWalker returns a walker for the changes of c, merged with all its layers above the base.
 func newWalker(ctx context.Context, c layer.Content) (*walker, error) {
 	w := &walker{tables: format.ExportBudget}
-	l, err := format.OpenLayers(ctx, c.Changes, c.Snapshot, &w.tables)
+	l, err := format.OpenLayers(ctx, c, &w.tables)
 	if err != nil {
 		return nil, err
 	}

@@ -23,16 +23,19 @@ type Comparison struct {
 	sparseBytesLeft int64
 }
 
-// Compare returns a comparison of two views with the same base layers. A view without changes may lack the snapshot.
+// Compare returns a comparison of two views with the same base layers. One of them may be a [View.Base].
 func Compare(ctx context.Context, from, to *View) (_ *Comparison, err error) {
 	const maxSparseBytes = 4 << 30
 	areCheckpoints := from.trees[changesLevel] != nil && to.trees[changesLevel] != nil
-	bothHaveSnapshots := from.trees[snapshotLevel] != nil && to.trees[snapshotLevel] != nil
-	needsSameSnapshot := areCheckpoints || bothHaveSnapshots
-	hasSameBase := from.roots[baseLevel] == to.roots[baseLevel] && from.base.SameContent(to.base)
-	hasOtherSnapshot := needsSameSnapshot && from.roots[snapshotLevel] != to.roots[snapshotLevel]
-	if !hasSameBase || hasOtherSnapshot {
+	if hasSameBase := from.roots[baseLevel] == to.roots[baseLevel] && from.base.SameContent(to.base); !hasSameBase {
 		return nil, ErrOtherBase
+	}
+	for level := changesLevel + 1; level < baseLevel; level++ {
+		isInBoth := from.trees[level] != nil && to.trees[level] != nil
+		mustMatch := areCheckpoints || isInBoth
+		if mustMatch && from.roots[level] != to.roots[level] {
+			return nil, ErrOtherBase
+		}
 	}
 	c := &Comparison{from: from, to: to, sparseBytesLeft: maxSparseBytes}
 	if areCheckpoints {

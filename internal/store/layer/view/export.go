@@ -23,7 +23,7 @@ const (
 	maxExportedKey = 2048
 )
 
-// Export writes the added and modified files of the changes and their base snapshot as a plain tar, and returns the
+// Export writes the added and modified files of all layers of c above its base as a plain tar, and returns the
 // number of omissions. It omits what the owner could not read in the mount, and all that could harm a user who unpacks
 // it into an empty directory with a naive tool, on any system. Unless withGit is set, that includes every .git, and the
 // files that make Git run commands in a directory of another name. It verifies all that it exports before it writes

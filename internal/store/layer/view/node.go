@@ -46,9 +46,15 @@ func ExportFile(ctx context.Context, w io.Writer, c layer.Content, path string) 
 
 // describe returns a node without its parts. It changes e to what the mount shows.
 func (v *View) describe(path string, level int, e *format.Entry) *Node {
-	const setID = 0o6000
-	if level != changesLevel { // see RestoreOptions
-		e.Mode &^= setID
+	const setUID, setGID = 0o4000, 0o2000
+	switch { // see upperdir.RestoreOptions.SetID
+	case level <= pinnedLevel:
+	case e.IsDir():
+		e.Mode &^= setUID
+	default:
+		e.Mode &^= setUID | setGID
+	}
+	if level != changesLevel {
 		e.Xattrs = slices.Clone(e.Xattrs)
 		format.NewOwnerMap(v.trees[level].Header, v.owner).Apply(e)
 	}

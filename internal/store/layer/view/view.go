@@ -19,6 +19,7 @@ var ErrNotStored = errors.New("the base is not in the store")
 // The layers of a view, from top to bottom.
 const (
 	changesLevel = iota
+	pinnedLevel
 	snapshotLevel
 	baseLevel
 	levels
@@ -58,7 +59,7 @@ func Open(ctx context.Context, c layer.Content) (*View, error) {
 // OpenLower returns the view of a mount of that base before its first change. It ignores c.Changes.
 func OpenLower(ctx context.Context, c layer.Content, base grant.Base) (*View, error) {
 	v := newView(base)
-	trees := [levels]*layer.Tree{snapshotLevel: c.Snapshot, baseLevel: c.Base}
+	trees := [levels]*layer.Tree{pinnedLevel: c.Pinned, snapshotLevel: c.Snapshot, baseLevel: c.Base}
 	for level := baseLevel; level > changesLevel; level-- {
 		if trees[level] == nil {
 			continue
@@ -86,7 +87,7 @@ func (v *View) add(level int, tree *format.Reader, root pack.Digest) {
 	v.stepsLeft = min(v.stepsLeft+stepsPerEntry*tree.Header.Entries, maxSteps)
 }
 
-// Base returns the view of the base alone, without a base snapshot.
+// Base returns the view of the base alone, without the layers above it.
 func (v *View) Base() *View {
 	base := newView(v.base)
 	if v.trees[baseLevel] != nil {

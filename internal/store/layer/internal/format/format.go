@@ -26,8 +26,9 @@ type Tree struct {
 // Content is the stored layers of a writable copy, from top to bottom.
 type Content struct {
 	Changes Tree
-	// Snapshot is the base snapshot, and Base the Git base. Each is nil if there is none.
-	Snapshot, Base *Tree
+	// Pinned is the checkpoint of a fork's parent, Snapshot the base snapshot, and Base the Git base. Each is nil if there
+	// is none.
+	Pinned, Snapshot, Base *Tree
 }
 
 // Header describes a tree. It is in the root chunk.

@@ -4,63 +4,67 @@ import (
 	"context"
 )
 
-// Layers is a tree and the snapshot beneath it.
+// Layers is the changes of a copy, and the trees between those and its base.
 type Layers struct {
-	Upper    *Reader
-	snapshot *Reader // may be nil
-	tables   *Budget
+	Upper  *Reader
+	lower  []*Reader // from top to bottom
+	tables *Budget
 }
 
-// OpenLayers reads the roots of changes and of their snapshot, which may be nil.
-func OpenLayers(ctx context.Context, changes Tree, snapshot *Tree, tables *Budget) (*Layers, error) {
-	upper, err := Open(ctx, changes)
+// OpenLayers reads the roots of all layers of c, except that of c.Base.
+func OpenLayers(ctx context.Context, c Content, tables *Budget) (*Layers, error) {
+	upper, err := Open(ctx, c.Changes)
 	if err != nil {
 		return nil, err
 	}
 	l := &Layers{Upper: upper, tables: tables}
-	if snapshot == nil {
-		return l, nil
-	}
-	l.snapshot, err = Open(ctx, *snapshot)
-	if err != nil {
-		return nil, err
-	}
-	if !l.snapshot.Header.Base.SameContent(upper.Header.Base) {
-		return nil, Damagef("the snapshot has another base than %s", upper.Header.Base)
+	for _, t := range []*Tree{c.Pinned, c.Snapshot} {
+		if t == nil {
+			continue
+		}
+		lower, err := Open(ctx, *t)
+		if err != nil {
+			return nil, err
+		}
+		if !lower.Header.Base.SameContent(upper.Header.Base) {
+			return nil, Damagef("a lower layer has another base than %s", upper.Header.Base)
+		}
+		l.lower = append(l.lower, lower)
 	}
 	return l, nil
 }
 
-func (l *Layers) openUpper(ctx context.Context, key string) *Stream {
-	return l.Upper.linked(ctx, key, l.tables).intact()
-}
-
-// openSnapshot is an opener for the snapshot, with the owners that a fork has given its files.
-func (l *Layers) openSnapshot(ctx context.Context, key string) *Stream {
-	if l.snapshot == nil {
-		return NoEntries(nil)
+// openerOf returns an opener for a lower layer, with the owners that its files have in the mount.
+func (l *Layers) openerOf(lower *Reader) Opener {
+	ids := NewOwnerMap(lower.Header, l.Upper.Header.Owner)
+	return func(ctx context.Context, key string) *Stream {
+		return lower.linked(ctx, key, l.tables).intact().Mapped(func(e *Entry) (*Entry, error) {
+			ids.Apply(e)
+			return e, nil
+		})
 	}
-	ids := NewOwnerMap(l.snapshot.Header, l.Upper.Header.Owner)
-	return l.snapshot.linked(ctx, key, l.tables).intact().Mapped(func(e *Entry) (*Entry, error) {
-		ids.Apply(e)
-		return e, nil
-	})
 }
 
-// Flattened passes on the one layer that has the effect of both. Every name of a file has its attributes and content.
+// Flattened passes on the one layer that has the effect of all. Every name of a file has its attributes and content.
 func (l *Layers) Flattened(ctx context.Context, omitted Omitted, next Sink) error {
-	upper := l.openUpper(ctx, "").Each
-	if l.snapshot == nil {
-		return upper(next)
+	trees := []*Reader{l.Upper}
+	entries := l.Upper.linked(ctx, "", l.tables).intact().Each
+	for _, lower := range l.lower {
+		trees = append(trees, lower)
+		f := flattener{snapshot: l.openerOf(lower), omitted: omitted, tables: l.tables}
+		above, sources := entries, trees
+		entries = func(next Sink) error { return f.runOnTrees(ctx, above, dropNeedlessWhiteouts(next), sources...) }
 	}
-	f := flattener{snapshot: l.openSnapshot, omitted: omitted, tables: l.tables}
-	resolved := func(e *Entry) error {
+	return entries(next)
+}
+
+func dropNeedlessWhiteouts(next Sink) Sink {
+	return func(e *Entry) error {
 		if ResolveAbsent(e).Is(TypeRemoved) {
 			return nil
 		}
 		return next(e)
 	}
-	return f.runOnTrees(ctx, upper, resolved, l.Upper, l.snapshot)
 }
 
 // runOnTrees runs f on layers that were read from these trees, and passes the result to next. It gives back the memory

@@ -22,7 +22,7 @@ func VisitAll(ctx context.Context, c Content, visit Sink, omitted Omitted) error
 	}
 	trees := []*Reader{upper}
 	entries := upper.linked(ctx, "", &tables).Each
-	for _, t := range []*Tree{c.Snapshot, c.Base} {
+	for _, t := range []*Tree{c.Pinned, c.Snapshot, c.Base} {
 		if t == nil {
 			continue
 		}
