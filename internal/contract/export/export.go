@@ -13,6 +13,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
 // Header is the HTTP header with "NAMESPACE/UID/TOKEN" of the MountExport.
@@ -27,6 +29,14 @@ type Result struct {
 	Message string `json:"message,omitempty"` // without a Reason, a warning for people
 	// Ignored is the number of changes that a diff or a patch has left out for lack of Options.Ignored.
 	Ignored int `json:"ignored,omitempty"`
+}
+
+// Checkpoint is a line of the format [Checkpoints].
+type Checkpoint struct {
+	v1alpha1.Checkpoint
+	// Pinned is true if a user has pinned it. Forks counts the forks for which it is kept.
+	Pinned bool `json:"pinned,omitempty"`
+	Forks  int  `json:"forks,omitempty"`
 }
 
 // Name returns the name of the MountExport for a token.

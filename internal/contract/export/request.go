@@ -19,7 +19,7 @@ type Format string
 
 // The formats. The first three have one line of JSON for each item.
 const (
-	Checkpoints Format = "checkpoints" // those that a workspace keeps, oldest first, each like its status.checkpoint
+	Checkpoints Format = "checkpoints" // those that a workspace keeps, oldest first, each a [Checkpoint]
 	Directory   Format = "directory"   // the entries of Options.Path, sorted by name
 	Diff        Format = "diff"
 	File        Format = "file" // the content of Options.Path
@@ -58,7 +58,8 @@ func optionsOf(format Format) (names []string, isKnown bool) {
 type Options struct {
 	// Checkpoint is what to read, or nil for the newest. Only a workspace has checkpoints.
 	Checkpoint *Selector
-	// Since is what to compare it with, or nil for the commit, the image or the empty directory beneath all changes.
+	// Since is what to compare it with. nil means the state that a fork has started from, and otherwise the commit, the
+	// image or the empty directory beneath all changes.
 	Since *Selector
 	// Path is relative to the mount.
 	Path string
@@ -68,7 +69,7 @@ type Options struct {
 
 // Selector names a checkpoint, as "NUMBER" or "NUMBER@DIGEST".
 type Selector struct {
-	// Number is 0 for what the workspace has started from, which includes its base snapshot.
+	// Number is 0 for what the workspace has started from, which includes its base snapshot and all that a fork inherits.
 	Number int64
 	// Digest, unless it is "", must be that of the checkpoint.
 	Digest string

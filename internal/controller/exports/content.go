@@ -24,7 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// write sends what a request selects, if the user of its MountExport may fork or mount that. It logs one line of the
+// write sends what a request selects, if the user of its MountExport may mount that. It logs one line of the
 // audit trail before any content.
 func (s *Server) write(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (export.Result, error) {
 	ctx := r.Context()
@@ -65,18 +65,18 @@ func (s *Server) open(ctx context.Context, o *v1alpha1.MountExport, read *read, 
 	if read.format == export.Checkpoints { // it reads no pack
 		return nil
 	}
-	read.releaseMemory, err = s.awaitMemory(ctx, read.bases.Head)
+	read.releaseMemory, err = s.awaitMemory(ctx, read.bases.Heads())
 	if err != nil {
 		return s.explain(ctx, read.stored, err)
 	}
 	return nil
 }
 
-// awaitMemory reserves the memory for the indexes of a head's packs. It waits, because the token is used up by now, and
+// awaitMemory reserves the memory for the indexes of the heads' packs. It waits, because the token is used up by now, and
 // because one file takes as much of that memory as a whole export, but only for a moment.
-func (s *Server) awaitMemory(ctx context.Context, head records.Record) (release func(), err error) {
+func (s *Server) awaitMemory(ctx context.Context, heads []records.Record) (release func(), err error) {
 	_ = wait.PollUntilContextTimeout(ctx, memoryInterval, memoryTimeout, true, func(context.Context) (bool, error) {
-		release, err = s.indexes.Acquire(head)
+		release, err = s.indexes.Acquire(heads...)
 		return !errors.Is(err, indexmemory.ErrBusy), nil
 	}) // it tries at least once, and err has the last result
 	return release, err
@@ -124,14 +124,28 @@ func (s *Server) explain(ctx context.Context, stored v1alpha1.Checked, err error
 	if notFound, ok := errors.AsType[*records.NotFoundError](err); ok {
 		return access.Problemf(v1alpha1.ReasonCheckpointNotFound, "reading %s: %v", name, notFound)
 	}
+	isDamaged := errors.Is(err, pack.ErrDamaged) || errors.Is(err, records.ErrDamaged)
+	inParent, isInParent := errors.AsType[*checkpoints.ParentError](err)
 	switch {
 	case errors.Is(err, indexmemory.ErrBusy):
 		return fmt.Errorf("reading %s: %w: repeat the call", name, err)
-	case errors.Is(err, pack.ErrDamaged), errors.Is(err, records.ErrDamaged):
+	case isDamaged && isInParent:
+		s.suspectParent(ctx, stored.GetNamespace(), inParent.Parent)
+		return fmt.Errorf("reading %s: %w: restore the parent's directory from a backup", name, err)
+	case isDamaged:
 		_ = access.ChangeCheck(ctx, s.reader, s.writer, stored, access.SuspectDamage) // or the periodic check finds it
 		return fmt.Errorf("reading %s: %w: its condition Damaged will name all such files", name, err)
 	}
 	return fmt.Errorf("reading %s: %w", name, err)
+}
+
+// suspectParent has the parent of a fork checked. After an error, the periodic check finds the damage.
+func (s *Server) suspectParent(ctx context.Context, namespace string, parent records.Parent) {
+	w := &v1alpha1.Workspace{}
+	err := s.reader.Get(ctx, client.ObjectKey{Namespace: namespace, Name: parent.Name}, w)
+	if err == nil && w.StoreID() == parent.ID {
+		_ = access.ChangeCheck(ctx, s.reader, s.writer, w, access.SuspectDamage)
+	}
 }
 
 // authorize returns the MountSnapshot or the Workspace that an export names, if its user may read that. A refusal is

@@ -52,9 +52,14 @@ func asFileNotFound(err error) error {
 func (r *read) writeCheckpoints(w io.Writer) error {
 	lines := json.NewEncoder(w)
 	for _, c := range r.bases.Head.Checkpoints {
-		err := lines.Encode(v1alpha1.Checkpoint{
-			Number: c.Number, Digest: c.Root.String(), SavedAt: metav1.NewTime(c.SavedAt),
-			Note: c.Note, AddedBytes: c.Added, RewoundTo: c.RewoundTo,
+		pin := r.bases.Head.PinOf(c.Number)
+		err := lines.Encode(export.Checkpoint{
+			Checkpoint: v1alpha1.Checkpoint{
+				Number: c.Number, Digest: c.Root.String(), SavedAt: metav1.NewTime(c.SavedAt),
+				Note: c.Note, AddedBytes: c.Added, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom,
+			},
+			Pinned: pin.ObjectUID != "",
+			Forks:  len(pin.Forks),
 		})
 		if err != nil {
 			return err
@@ -176,7 +181,7 @@ func (r *read) writeDiff(ctx context.Context, w io.Writer) error {
 
 func (r *read) writePatch(ctx context.Context, w io.Writer) error {
 	if r.lacksGit() { // the patch would lack every change to a file of the repository
-		return errors.New("a patch needs the Git base, which is not in the store: a workspace has it once its condition Saved is true, and a snapshot unless it is temporary")
+		return errors.New("a patch needs the Git base, which is not in the store: a workspace has it once its condition Saved is true")
 	}
 	from, to, err := r.views(ctx)
 	if err != nil {
@@ -203,9 +208,14 @@ func (r *read) writeTar(ctx context.Context, w io.Writer) error {
 
 func (r *read) exportChanges(ctx context.Context, w io.Writer) (omissions int, _ error) {
 	withGit := r.format == export.TarWithGit
-	// A checkpoint is stored as its changes, so this reads no base, and keeps the renames of its directories.
-	if r.since == nil && r.content.Checkpoint.Exists() {
+	// A checkpoint is stored as its changes, so view.Export reads no base, and keeps the renames of its directories.
+	isSaved := r.content.Checkpoint.Exists()
+	isSinceParent := r.bases.Head.IsFork() && r.since == r.bases
+	switch {
+	case isSaved && r.since == nil:
 		return view.Export(ctx, w, r.content.Content, withGit)
+	case isSaved && isSinceParent:
+		return view.Export(ctx, w, layer.Content{Changes: r.content.Changes}, withGit)
 	}
 	from, to, err := r.views(ctx)
 	if err != nil {

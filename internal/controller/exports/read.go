@@ -8,6 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/export"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
@@ -17,7 +18,7 @@ type read struct {
 	format  export.Format
 	options export.Options
 	stored  v1alpha1.Checked
-	// bases has the head and the base layers. It also serves as the checkpoint 0.
+	// bases has the head and the base layers.
 	bases *checkpoints.Opened
 	// content is what to read, and is nil for a list of checkpoints. since is nil for the bare base.
 	content, since *checkpoints.Opened
@@ -49,7 +50,7 @@ func (r *read) selectContent() error {
 	return r.selectCheckpoints(r.stored.(*v1alpha1.Workspace))
 }
 
-// selectSnapshot selects the one state of a snapshot. Those who may fork it learn nothing of its source's history, not
+// selectSnapshot selects the one state of a snapshot. Those who may read it learn nothing of its source's history, not
 // even the number or the note of the checkpoint that it was taken of.
 func (r *read) selectSnapshot(snapshot *v1alpha1.MountSnapshot) (err error) {
 	if r.format == export.Checkpoints || r.options.Checkpoint != nil || r.options.Since != nil {
@@ -72,10 +73,14 @@ func (r *read) selectCheckpoints(w *v1alpha1.Workspace) (err error) {
 	if r.format == export.Checkpoints {
 		return nil
 	}
-	if r.options.Since != nil {
-		if r.since, err = r.find(*r.options.Since); err != nil {
-			return err
-		}
+	switch {
+	case r.options.Since != nil:
+		r.since, err = r.find(*r.options.Since)
+	case r.bases.Head.IsFork() && !r.readsPath():
+		r.since, err = r.start()
+	}
+	if err != nil {
+		return err
 	}
 	if r.options.Checkpoint != nil {
 		r.content, err = r.find(*r.options.Checkpoint)
@@ -92,13 +97,25 @@ func (r *read) selectCheckpoints(w *v1alpha1.Workspace) (err error) {
 	return err
 }
 
-// selectUnsaved selects the base of a workspace that has no checkpoint.
-func (r *read) selectUnsaved(w *v1alpha1.Workspace) error {
+// readsPath reports whether the request is for one file or directory, and so compares nothing.
+func (r *read) readsPath() bool { return r.format == export.Directory || r.format == export.File }
+
+// start returns the checkpoint 0.
+func (r *read) start() (*checkpoints.Opened, error) {
+	start, err := r.bases.Start()
+	if err != nil {
+		return nil, access.Problemf(v1alpha1.ReasonCheckpointNotFound,
+			"the fork %s does not keep the state that it started from: name a checkpoint that it keeps, or export a snapshot of it", r.stored.GetName())
+	}
+	return start, nil
+}
+
+// selectUnsaved selects the base layers of a workspace that has no checkpoint.
+func (r *read) selectUnsaved(w *v1alpha1.Workspace) (err error) {
 	head := r.bases.Head
-	readsPath := r.format == export.Directory || r.format == export.File
-	hasStoredBase := head.Git.Exists() || head.Snapshot.Exists()
+	hasStoredBase := head.Git.Exists() || head.Snapshot.Exists() || head.IsFork()
 	// An empty workspace can be listed, but no empty tar or patch may pass for the work that a Pod has not saved.
-	readsEmptyBase := readsPath && r.base().Kind == grant.KindEmpty
+	readsEmptyBase := r.readsPath() && r.base().Kind == grant.KindEmpty
 	switch {
 	case w.Status.SavedAt != nil: // the base must not pass for its content
 		return errors.New("it has been saved, but the store has no checkpoint: check its conditions, and repeat the call")
@@ -107,14 +124,14 @@ func (r *read) selectUnsaved(w *v1alpha1.Workspace) error {
 	case head.IsOpen():
 		r.warnf("the workspace has not been saved yet, and the Pod %s may have changes", head.Writer.Pod)
 	}
-	r.content = r.bases
-	return nil
+	r.content, err = r.start()
+	return err
 }
 
 // find returns the checkpoint that a selector names.
 func (r *read) find(selector export.Selector) (*checkpoints.Opened, error) {
 	if selector.Number == 0 {
-		return r.bases, nil
+		return r.start()
 	}
 	digest, err := pack.ParseDigest(selector.Digest)
 	if err != nil {
