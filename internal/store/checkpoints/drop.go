@@ -148,7 +148,7 @@ func (d *dropping) finish(ctx context.Context) (err error) {
 		return err
 	}
 	d.head, err = d.Update(ctx, func(r *records.Record) error {
-		r.Pruned = totalsOf(r.Packs)
+		r.Pruned = records.Pruned{Totals: totalsOf(r.Packs), Budget: max(r.Pruned.Budget, d.limits(*r).budget)} // it has applied no budget
 		return r.CompleteDrop(d.request)
 	})
 	return err

@@ -29,6 +29,8 @@ import (
 const (
 	// size is that of most workspaces here. It is far below grant.MinSize, so that a test reaches the bound quickly.
 	size = 256 << 10
+	// budget is that of their history. It is far below the default, for the same reason.
+	budget = size / 4
 	// fileSize makes a pack hold a few files.
 	fileSize = 5000
 	// fullFiles is how many files make a workspace as full as its size allows, given the room that records need.
@@ -138,6 +140,7 @@ type workspace struct {
 	series records.Series
 	writer checkpoints.Writer
 	trees  map[pack.Digest]tree
+	budget int64
 	// strays has the names of the files that late requests to a bucket may have created. No writer can bound those.
 	strays map[string]bool
 }
@@ -145,7 +148,7 @@ type workspace struct {
 func newSeries(t testing.TB, s storage.Storage, kind records.Kind, name string) records.Series {
 	t.Helper()
 	series := records.Series{Storage: s, Dir: "team/" + name}
-	_, err := series.Commit(t.Context(), records.Record{Object: records.Object{Kind: kind, Name: name}})
+	_, err := series.Commit(t.Context(), records.Record{Object: records.Object{Kind: kind, Name: name, HistoryBudget: budget}})
 	check(t, err)
 	return series
 }
@@ -159,7 +162,7 @@ func newWorkspaceIn(t testing.TB, s storage.Storage) *workspace {
 
 func open(t testing.TB, series records.Series) *workspace {
 	t.Helper()
-	w := &workspace{t: t, series: series, writer: checkpoints.Writer{Size: size}, trees: map[pack.Digest]tree{}}
+	w := &workspace{t: t, series: series, writer: checkpoints.Writer{Size: size}, trees: map[pack.Digest]tree{}, budget: budget}
 	return w.takenOverBy("first")
 }
 
@@ -284,7 +287,7 @@ func (w *workspace) strayBytes() (bytes int64) {
 func (w *workspace) wantBound() int64 {
 	w.t.Helper()
 	bytes := storedBytes(w.t, w.series.Storage, w.series.Dir) - w.strayBytes()
-	if bound := grant.StoreFactor * w.writer.Size; bytes > bound {
+	if bound := grant.StoreFactor*w.writer.Size + w.budget; bytes > bound {
 		w.t.Fatalf("the directory holds %d bytes, which is more than %d", bytes, bound)
 	}
 	return bytes

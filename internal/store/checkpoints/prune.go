@@ -19,7 +19,7 @@ func (w Writer) Prune(ctx context.Context, head records.Record) (records.Record,
 	if !w.IsPruneDue(head) {
 		return head, nil
 	}
-	pruned, err := w.prune(ctx, w.dueGoal(head))
+	pruned, err := w.prune(ctx, w.dueGoal)
 	if err != nil {
 		return records.Record{}, fmt.Errorf("pruning the workspace's checkpoints: %w", err)
 	}
@@ -27,9 +27,9 @@ func (w Writer) Prune(ctx context.Context, head records.Record) (records.Record,
 }
 
 // prune returns a head on top of which the writer may add packs. It starts again if another's commit has spoiled its
-// plan, as a request to rewind to a checkpoint that was to be dropped does.
-func (w Writer) prune(ctx context.Context, g goal) (head records.Record, err error) {
-	for range maxAttempts {
+// plan, as a pin of a checkpoint that was to be dropped does.
+func (w Writer) prune(ctx context.Context, g goalFunc) (head records.Record, err error) {
+	for range maxAttempts + records.MaxPins {
 		head, err = w.tryPrune(ctx, g)
 		if !errors.Is(err, records.ErrConflict) {
 			break
@@ -38,16 +38,16 @@ func (w Writer) prune(ctx context.Context, g goal) (head records.Record, err err
 	return head, err
 }
 
-func (w Writer) tryPrune(ctx context.Context, g goal) (records.Record, error) {
-	p := pruning{Writer: w, goal: g}
-	err := p.run(ctx)
+func (w Writer) tryPrune(ctx context.Context, g goalFunc) (records.Record, error) {
+	p := pruning{Writer: w}
+	err := p.run(ctx, g)
 	if errors.Is(err, pack.ErrDamaged) {
 		// The plan may be wrong about which checkpoints are intact. Only reading all packs can tell.
 		if _, err := CheckAndRecord(ctx, w.Series); err != nil {
 			return records.Record{}, err
 		}
-		p = pruning{Writer: w, goal: g, isChecked: true}
-		err = p.run(ctx)
+		p = pruning{Writer: w, isChecked: true}
+		err = p.run(ctx, g)
 	}
 	if err != nil {
 		return records.Record{}, err
@@ -68,10 +68,12 @@ type pruning struct {
 	head records.Record
 }
 
-func (p *pruning) run(ctx context.Context) (err error) {
+func (p *pruning) run(ctx context.Context, goalFor goalFunc) (err error) {
 	if p.head, err = p.begin(ctx); err != nil {
 		return err
 	}
+	p.goal = goalFor(p.head)
+	planned := p.limits(p.head)
 	inspector, err := newInspector(ctx, p.Series.Packs(), p.head.Packs)
 	if err != nil {
 		return err
@@ -90,7 +92,7 @@ func (p *pruning) run(ctx context.Context) (err error) {
 		}
 	}
 	next := contentOf(p.head)
-	next.pruned = totalsOf(next.packs)
+	next.pruned = planned.pruned(next.packs)
 	return p.commit(ctx, next)
 }
 
@@ -113,6 +115,8 @@ func (p *pruning) commit(ctx context.Context, next content) (err error) {
 type choice struct {
 	checkpoints []records.Checkpoint
 	chunks      *pack.Set
+	// skipped were worth keeping, but do not fit.
+	skipped []records.Checkpoint
 	// hasDamage is true if any checkpoint was found damaged, and isNewestDamaged if the newest was.
 	hasDamage, isNewestDamaged bool
 }
@@ -123,7 +127,6 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 	kept := choice{chunks: in.reader.NewSet()}
 	var limit pack.Usage
 	hasIntact := false
-	hasSkipped := false
 	for i, c := range p.head.WorthKeeping() {
 		chunks := kept.chunks.Clone()
 		soundBefore := in.sound
@@ -132,24 +135,25 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 			return choice{}, err
 		}
 		usage := usageOf(chunks, p.head.Packs)
+		if isNewest := i == 0; isNewest {
+			kept.isNewestDamaged = !isIntact
+			limit.Bytes = max(p.goal.usedBytes, usage.Bytes+p.goal.aboveNewest)
+		}
 		if p.mustKeep(c) {
-			limit = pack.Usage{Bytes: max(p.goal.usedBytes, usage.Bytes+p.goal.historyBytes), Chunks: usage.Chunks + p.historyChunks()}
+			limit = pack.Usage{Bytes: max(limit.Bytes, usage.Bytes+p.goal.aboveRequired), Chunks: usage.Chunks + p.goal.historyChunks}
 		}
 		// A damaged checkpoint only looks small, so it does not pass over others.
-		mayStay := isIntact || !hasSkipped
+		mayStay := isIntact || len(kept.skipped) == 0
 		fits := mayStay && usage.Bytes <= limit.Bytes && usage.Chunks <= limit.Chunks
 		if isFirstIntact := isIntact && !hasIntact; isFirstIntact || fits {
 			kept.checkpoints = append(kept.checkpoints, c)
 			kept.chunks = chunks
 		} else {
-			hasSkipped = true
+			kept.skipped = append(kept.skipped, c)
 			in.sound = soundBefore // so that the next walk visits the chunks that it shares with this tree
 		}
 		hasIntact = hasIntact || isIntact
 		kept.hasDamage = kept.hasDamage || !isIntact
-		if i == 0 {
-			kept.isNewestDamaged = !isIntact
-		}
 	}
 	return kept, nil
 }
@@ -157,18 +161,19 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 // mustKeep reports whether a checkpoint stays whatever it takes. Such are the first ones of WorthKeeping.
 func (p *pruning) mustKeep(c records.Checkpoint) bool {
 	isNeededForUndo := c.UndoesRewind() && !p.goal.mayDropUndo
-	return c.Number == p.head.Newest().Number || p.head.IsRewindTarget(c) || isNeededForUndo
+	return c.Number == p.head.Newest().Number || p.head.IsProtected(c) || isNeededForUndo
 }
 
 // keepOnly drops all other checkpoints, and then rewrites packs in steps, each of which needs room for one pack.
 func (p *pruning) keepOnly(ctx context.Context, kept choice, reader *pack.Reader) error {
 	next := contentOf(p.head)
 	next.checkpoints = p.head.Only(kept.checkpoints)
+	next.droppedForSpace = kept.skipped
 	next.packs = usedPacks(next.packs, kept.chunks)
 	if err := p.commit(ctx, next); err != nil {
 		return err
 	}
-	steps := planRepack(next.packs, kept.chunks, p.goal.packBytes, p.packSize())
+	steps := planRepack(next.packs, kept.chunks, p.goal.packBytes, p.limits(p.head).packSize())
 	reader.ExpectReads(slices.Concat(steps...))
 	for _, step := range steps {
 		if err := p.repack(ctx, step, kept.chunks, reader); err != nil {

@@ -44,11 +44,9 @@ func Parent(head records.Record) pack.Digest {
 // ErrNotLocked, pack.ErrLimit, storage.ErrFull, those of write and of [Writer.Update].
 func (w Writer) Save(ctx context.Context, head records.Record, o SaveOptions, write WriteFunc) (records.Record, error) {
 	write = withNote(write, o.Note)
-	if w.isPruneOverdue(head) {
-		// A prune that fails must not keep the changes from being saved. If they need its room, its error returns below.
-		head, _ = w.Prune(ctx, head)
-	}
-	return w.saveWithinBound(ctx, head, o, write)
+	return w.withinBound(ctx, head, o.Final, func(head records.Record, capacity int64) (records.Record, error) {
+		return w.save(ctx, head, capacity, write)
+	})
 }
 
 func withNote(write WriteFunc, note string) WriteFunc {
@@ -59,9 +57,17 @@ func withNote(write WriteFunc, note string) WriteFunc {
 	}
 }
 
-// saveWithinBound tries a save with the room that is left, and then prunes more and more of the history until the save
-// fits. known is a recently read head, or zero.
-func (w Writer) saveWithinBound(ctx context.Context, known records.Record, o SaveOptions, write WriteFunc) (records.Record, error) {
+// addFunc commits new packs on top of a result of begin, and returns the new head. It fails with pack.ErrLimit if the
+// checkpoints' packs would then have more than capacity bytes.
+type addFunc func(head records.Record, capacity int64) (records.Record, error)
+
+// withinBound tries add with the room that is left, and then prunes more and more of the history until the new packs fit.
+// known is a recently read head, or zero. With mayExceed, the last attempt has no limit.
+func (w Writer) withinBound(ctx context.Context, known records.Record, mayExceed bool, add addFunc) (records.Record, error) {
+	if w.isPruneOverdue(known) {
+		// A prune that fails must not keep the changes from being saved. If they need its room, its error returns below.
+		known, _ = w.Prune(ctx, known)
+	}
 	head, err := w.beginFrom(ctx, known)
 	if err != nil {
 		return records.Record{}, err
@@ -70,22 +76,23 @@ func (w Writer) saveWithinBound(ctx context.Context, known records.Record, o Sav
 	if err != nil {
 		return records.Record{}, err
 	}
-	capacity := w.capacity(stored)
-	saved, err := w.save(ctx, head, capacity, write)
-	if !errors.Is(err, pack.ErrLimit) {
-		return saved, err
+	first := routine
+	if isPruned := pack.TotalSize(head.Packs) <= w.limits(head).routineGoal().packBytes; isPruned {
+		first = downToBudget
 	}
-	first, last := w.goalsForRoom(capacity)
-	if pack.TotalSize(head.Packs) > first.packBytes {
-		saved, err = w.pruneAndSave(ctx, first, capacity, write)
-		if !errors.Is(err, pack.ErrLimit) {
-			return saved, err
+	added, err := add(head, w.limits(head).capacity(stored))
+	for u := first; u <= lastResort && errors.Is(err, pack.ErrLimit); u++ {
+		head, err = w.prune(ctx, func(r records.Record) goal { return w.limits(r).goalForRoom(u, stored) })
+		if err != nil {
+			return records.Record{}, fmt.Errorf("making room in the store: %w", err)
 		}
+		capacity := w.limits(head).capacity(stored)
+		if mayExceed && u == lastResort {
+			capacity = pack.NoLimit
+		}
+		added, err = add(head, capacity)
 	}
-	if o.Final {
-		capacity = pack.NoLimit
-	}
-	return w.pruneAndSave(ctx, last, capacity, write)
+	return added, err
 }
 
 func (w Writer) usage(ctx context.Context, head records.Record) (records.Usage, error) {
@@ -93,14 +100,6 @@ func (w Writer) usage(ctx context.Context, head records.Record) (records.Usage, 
 		return head.Listing.Usage, nil
 	}
 	return w.Series.Usage(ctx)
-}
-
-func (w Writer) pruneAndSave(ctx context.Context, g goal, capacity int64, write WriteFunc) (records.Record, error) {
-	head, err := w.prune(ctx, g)
-	if err != nil {
-		return records.Record{}, fmt.Errorf("making room for the save: %w", err)
-	}
-	return w.save(ctx, head, capacity, write)
 }
 
 // save saves on top of a result of begin. Afterwards the checkpoints' packs have at most capacity bytes.
@@ -123,7 +122,7 @@ func (w Writer) save(ctx context.Context, head records.Record, capacity int64, w
 
 func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64, write WriteFunc) (records.Record, error) {
 	started := time.Now().UTC()
-	checkpoint, added, err := w.writeChanges(ctx, head, max(capacity-pack.TotalSize(head.Packs), 0), write)
+	checkpoint, added, err := w.writeChanges(ctx, head, capacity, write)
 	if err != nil {
 		return records.Record{}, err
 	}
@@ -139,14 +138,17 @@ func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64
 
 // writeChanges writes the chunks that head lacks into new packs, and returns those with the result of write.
 func (w Writer) writeChanges(
-	ctx context.Context, head records.Record, maxBytes int64, write WriteFunc,
+	ctx context.Context, head records.Record, capacity int64, write WriteFunc,
 ) (checkpoint records.Checkpoint, added []pack.Pack, _ error) {
 	existing, err := w.Indexes.Open(ctx, w.Series.Packs(), head.Packs)
 	if err != nil {
 		return records.Checkpoint{}, nil, fmt.Errorf("reading the packs' indexes: %w", err)
 	}
 	defer existing.Close()
-	options := pack.WriterOptions{Existing: existing, NewName: head.NewPackName, PackSize: w.packSize(), MaxBytes: maxBytes, Indexes: w.Indexes}
+	options := pack.WriterOptions{
+		Existing: existing, NewName: head.NewPackName, PackSize: w.limits(head).packSize(),
+		MaxBytes: max(capacity-pack.TotalSize(head.Packs), 0), Indexes: w.Indexes,
+	}
 	added, err = writePacks(ctx, w.Series.Packs(), options, func(to *pack.Writer) (err error) {
 		checkpoint, err = write(to, Parent(head))
 		if lacksTree := head.NeedsFullSave && !checkpoint.Exists(); err == nil && lacksTree {
@@ -168,7 +170,7 @@ func (w Writer) contentAfterSave(head records.Record, checkpoint records.Checkpo
 		next.added = checkpoint
 	}
 	if hasNothingToPrune := len(head.Packs) == 0 && checkpoint.Added <= w.Size; hasNothingToPrune {
-		next.pruned = totalsOf(added)
+		next.pruned = w.limits(head).pruned(added)
 	}
 	return next
 }

@@ -31,7 +31,8 @@ type Writer struct {
 	Series records.Series
 	// ID is the records.Writer.ID of the lock, or the records.Record.ControllerLock.
 	ID string
-	// Size is that of the workspace in bytes. The series takes at most grant.StoreFactor times that, and its base layers.
+	// Size is that of the workspace in bytes. The series takes at most grant.StoreFactor times that, the budget of
+	// its history, and its base layers.
 	Size int64
 	// Indexes serves the saves. A prune or a check reads the indexes in the store, which may be damaged.
 	Indexes pack.IndexCache
@@ -77,7 +78,7 @@ func (w Writer) FencePendingCommits(ctx context.Context, head records.Record) (r
 func (w Writer) retryFrom(
 	ctx context.Context, head records.Record, step func(context.Context, records.Record) (records.Record, error),
 ) (records.Record, error) {
-	for range maxAttempts {
+	for range records.MaxCommitAttempts {
 		if err := w.checkLock(head); err != nil {
 			return records.Record{}, err
 		}
@@ -132,16 +133,18 @@ type content struct {
 	checkpoints   []records.Checkpoint
 	packs         []pack.Pack
 	needsFullSave bool
-	pruned        records.Totals
+	pruned        records.Pruned
 	// added, unless it is the zero value, is a new checkpoint. Its commit numbers it, and thins the others.
 	added records.Checkpoint
+	// droppedForSpace are reported in the record by the commit that drops them.
+	droppedForSpace []records.Checkpoint
 }
 
 func contentOf(r records.Record) content {
 	return content{checkpoints: r.Checkpoints, packs: r.Packs, needsFullSave: r.NeedsFullSave, pruned: r.Pruned}
 }
 
-// equal ignores added.
+// equal ignores added and droppedForSpace.
 func (c content) equal(other content) bool {
 	sameNumber := func(a, b records.Checkpoint) bool { return a.Number == b.Number }
 	sameCheckpoints := slices.EqualFunc(c.checkpoints, other.checkpoints, sameNumber)
@@ -159,13 +162,17 @@ func (c content) isIn(r records.Record) bool {
 	return hasAdded && c.equal(contentOf(r))
 }
 
-func (c content) dropsRewindTarget(r records.Record) bool {
-	return slices.ContainsFunc(r.Checkpoints, r.IsRewindTarget) && !slices.ContainsFunc(c.checkpoints, r.IsRewindTarget)
+// dropsProtected reports whether c lacks a checkpoint that r protects.
+func (c content) dropsProtected(r records.Record) bool {
+	return slices.ContainsFunc(r.Checkpoints, func(old records.Checkpoint) bool {
+		isSame := func(kept records.Checkpoint) bool { return kept.Number == old.Number }
+		return r.IsProtected(old) && !slices.ContainsFunc(c.checkpoints, isSame)
+	})
 }
 
 // replace commits new content in place of that of head, and deletes the packs that it has dropped. Others may have
 // committed since head. The error is records.ErrConflict if they have marked a pack, or if one has gone missing, because
-// next may rely on it, and if they have requested a rewind to a checkpoint that next lacks.
+// next may rely on it, and if they have protected a checkpoint that next lacks, or have raised the budget for it.
 func (w Writer) replace(ctx context.Context, head records.Record, next content) (records.Record, error) {
 	committed, err := w.Update(ctx, func(r *records.Record) error {
 		switch {
@@ -173,13 +180,16 @@ func (w Writer) replace(ctx context.Context, head records.Record, next content) 
 			return records.ErrConflict
 		case next.isIn(*r): // perhaps through a commit whose result was lost
 			return records.ErrUnchanged
-		case !contentOf(*r).equal(contentOf(head)), next.dropsRewindTarget(*r):
+		case !contentOf(*r).equal(contentOf(head)), next.dropsProtected(*r):
+			return records.ErrConflict
+		case len(next.droppedForSpace) > 0 && w.limits(*r).budget > w.limits(head).budget:
 			return records.ErrConflict
 		}
 		r.Checkpoints = next.checkpoints
 		r.Packs = next.packs
 		r.NeedsFullSave = next.needsFullSave
 		r.Pruned = next.pruned
+		r.ReportDropped(next.droppedForSpace)
 		if w.isRecovered {
 			r.Keep = records.Keep{Last: 1}
 		}

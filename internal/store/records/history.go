@@ -18,8 +18,8 @@ const (
 	MaxKeepLast   = 200
 	MaxKeepHourly = 48
 	MaxKeepDaily  = 30
-	// MaxCheckpoints includes the target of a pending rewind, and the state before the last one.
-	MaxCheckpoints = MaxKeepLast + MaxKeepHourly + MaxKeepDaily + 2
+	// MaxCheckpoints includes the pinned ones, the target of a pending rewind, and the state before the last one.
+	MaxCheckpoints = MaxKeepLast + MaxKeepHourly + MaxKeepDaily + MaxPins + 2
 
 	// MaxNote limits the bytes of Checkpoint.Note, and maxOmitted those of Checkpoint.Omitted.
 	MaxNote    = 200
@@ -51,8 +51,8 @@ func (k Keep) Effective() Keep {
 }
 
 // WorthKeeping returns the checkpoints that the series keeps if it has room, the most valuable first: the newest, the
-// target of a pending rewind, the state before the last rewind, the recent ones, the daily ones, the hourly ones, and
-// the rest of Keep.Last.
+// target of a pending rewind, the pinned ones, the state before the last rewind, the recent ones, the daily ones, the
+// hourly ones, and the rest of Keep.Last.
 func (r Record) WorthKeeping() []Checkpoint {
 	keep := r.Keep.Effective()
 	newestFirst := slices.Clone(r.Checkpoints)
@@ -61,6 +61,7 @@ func (r Record) WorthKeeping() []Checkpoint {
 	byValue := slices.Concat(
 		last[:min(1, len(last))],
 		firstOf(newestFirst, r.IsRewindTarget),
+		r.Pinned(),
 		firstOf(newestFirst, Checkpoint.UndoesRewind),
 		last[:min(recentCheckpoints, len(last))],
 		onePerPeriod(newestFirst, 24*time.Hour, keep.Daily),
@@ -121,6 +122,17 @@ func (r *Record) AddCheckpoint(c Checkpoint) {
 		r.Checkpoints[i].UndoSaves = max(older.UndoSaves-1, 0)
 	}
 	r.Checkpoints = r.Only(r.WorthKeeping())
+}
+
+// ReportDropped adds checkpoints that were dropped for space to r.Dropped.
+func (r *Record) ReportDropped(dropped []Checkpoint) {
+	if len(dropped) == 0 {
+		return
+	}
+	r.Dropped = Dropped{Count: r.Dropped.Count + int64(len(dropped)), Time: time.Now().UTC()}
+	for _, c := range dropped {
+		r.Dropped.Newest = max(r.Dropped.Newest, c.Number)
+	}
 }
 
 // NeedsNote reports whether a save with this note adds a checkpoint even if nothing has changed.
@@ -192,9 +204,20 @@ type NotFoundError struct {
 	HasOtherDigest bool
 	// Older and Newer are the nearest checkpoints that are kept. Each is the zero value if there is none.
 	Older, Newer Checkpoint
+	// DroppedForSpace counts the workspace's checkpoints that did not fit the budget. The record does not list them.
+	DroppedForSpace int64
 }
 
 func (e *NotFoundError) Error() string {
+	mayHaveLackedSpace := e.DroppedForSpace > 0 && e.Newer.Exists() && !e.HasOtherDigest
+	if !mayHaveLackedSpace {
+		return e.describe()
+	}
+	return fmt.Sprintf("%s. The history has exceeded its budget, and has lost %d of its checkpoints that way: raise history.budget, or pin those that you need",
+		e.describe(), e.DroppedForSpace)
+}
+
+func (e *NotFoundError) describe() string {
 	problem := fmt.Sprintf("the checkpoint %d is not kept", e.Number)
 	if e.HasOtherDigest {
 		problem = fmt.Sprintf("the checkpoint %d has another digest, as after a purge or a restored backup", e.Number)
@@ -218,7 +241,7 @@ func (e *NotFoundError) Unwrap() error { return ErrNoCheckpoint }
 
 // Find returns the checkpoint with this number, which must have this root unless that is zero. Errors: *NotFoundError.
 func (r Record) Find(number int64, root pack.Digest) (Checkpoint, error) {
-	notFound := &NotFoundError{Number: number}
+	notFound := &NotFoundError{Number: number, DroppedForSpace: r.Dropped.Count}
 	for _, c := range r.Checkpoints {
 		switch {
 		case c.Number < number:

@@ -75,6 +75,28 @@ func (r Record) PinOf(number int64) Pin {
 // IsPinned reports whether a checkpoint must be kept because of a pin.
 func (r Record) IsPinned(c Checkpoint) bool { return r.PinOf(c.Number).exists() }
 
+// Pinned returns the pinned checkpoints, the oldest first.
+func (r Record) Pinned() []Checkpoint {
+	return slices.DeleteFunc(slices.Clone(r.Checkpoints), func(c Checkpoint) bool { return !r.IsPinned(c) })
+}
+
+// IsProtected reports whether neither thinning nor a prune may drop a checkpoint.
+func (r Record) IsProtected(c Checkpoint) bool { return r.IsPinned(c) || r.IsRewindTarget(c) }
+
+// checkUnpinnedBefore returns an error for users if a pin prevents a drop of the checkpoints before this number.
+func (r Record) checkUnpinnedBefore(number int64) error {
+	for _, p := range r.Pins {
+		switch {
+		case p.Checkpoint >= number, !p.PreventsDrop():
+		case len(p.Forks) > 0:
+			return fmt.Errorf("the checkpoint %d has forks, so nothing was dropped: first delete %s", p.Checkpoint, ListForks(p.Forks))
+		default:
+			return fmt.Errorf("the checkpoint %d is pinned, so nothing was dropped: first unpin it", p.Checkpoint)
+		}
+	}
+	return nil
+}
+
 // Forks returns the names of all forks, by the IDs of their directories.
 func (r Record) Forks() map[string]string {
 	all := map[string]string{}

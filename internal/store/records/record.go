@@ -61,7 +61,7 @@ type Record struct {
 	// NeedsFullSave is set from when a pack is marked as damaged until a save has stored the copy without that pack.
 	NeedsFullSave bool `json:"needs_full_save,omitempty"`
 	// Pruned is what Packs held after the last prune. Their growth since then makes the next one due.
-	Pruned Totals `json:"pruned,omitzero"`
+	Pruned Pruned `json:"pruned,omitzero"`
 	// Dropped reports the checkpoints that did not fit the history's budget.
 	Dropped Dropped `json:"dropped,omitzero"`
 
@@ -78,6 +78,13 @@ type Dropped struct {
 	// Time is that of the last such drop, and Newest the highest number among its checkpoints.
 	Time   time.Time `json:"time"`
 	Newest int64     `json:"newest"`
+}
+
+// Pruned describes the result of a prune.
+type Pruned struct {
+	Totals
+	// Budget is the history's budget that it has applied, in bytes. A lower one makes the next prune due.
+	Budget int64 `json:"budget,omitempty"`
 }
 
 // Totals sums up a list of packs.

@@ -146,7 +146,7 @@ type Drop struct {
 
 // RequestDrop makes a dropping of history pending, in place of any earlier one. before is 0 for the checkpoint that is
 // the newest now, so that a late drop never takes what was saved after its request. If [Record.Find] fails, the request
-// is recorded as failed, with ReasonNotFound.
+// is recorded as failed, with ReasonNotFound. If it would take a pinned checkpoint, the reason is ReasonPinned.
 func (r *Record) RequestDrop(request, before int64, root pack.Digest) error {
 	if request <= r.Drop.Request {
 		return ErrUnchanged
@@ -155,6 +155,9 @@ func (r *Record) RequestDrop(request, before int64, root pack.Digest) error {
 		before = r.Newest().Number
 	} else if _, err := r.Find(before, root); err != nil {
 		return r.FailDrop(request, ReasonNotFound, err.Error())
+	}
+	if err := r.checkUnpinnedBefore(before); err != nil {
+		return r.FailDrop(request, ReasonPinned, err.Error())
 	}
 	r.Drop = Drop{Result: Result{Request: request, Pending: true}, Before: before}
 	return nil
@@ -179,9 +182,10 @@ func (r *Record) CompleteDrop(request int64) error {
 }
 
 // ForgetBefore removes the checkpoints before the one with this number, and the notes and paths that other fields have
-// copied from them. The chunks stay in the packs.
+// copied from them. The chunks stay in the packs. None of their pins may prevent a drop.
 func (r *Record) ForgetBefore(number int64) {
 	r.Checkpoints = slices.DeleteFunc(slices.Clone(r.Checkpoints), func(c Checkpoint) bool { return c.Number < number })
+	r.Pins = slices.DeleteFunc(slices.Clone(r.Pins), func(p Pin) bool { return p.Checkpoint < number })
 	forget := func(c *Checkpoint) {
 		if c.Number < number {
 			c.Note = ""
