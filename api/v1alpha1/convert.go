@@ -165,6 +165,7 @@ type FlatRule struct {
 
 	ReadOnly, AllowExec bool
 	MaxSize             int64 // of a writable copy, in bytes; 0 if the rule allows none
+	MaxHistoryBudget    int64 // of a workspace, in bytes; 0 for the default of grant.HistoryBudget
 }
 
 // Flat returns the rule in the terms of a grant entry.
@@ -177,6 +178,7 @@ func (r Rule) Flat() FlatRule {
 		limits := cmp.Or(r.CopyOnWrite, &CopyOnWriteRule{})
 		f.Snapshots = limits.SnapshotNames
 		f.Workspaces = limits.WorkspaceNames
+		f.MaxHistoryBudget = cmp.Or(limits.MaxHistoryBudget, &resource.Quantity{}).Value()
 		f.MaxSize = grant.DefaultSize
 		if limits.MaxSize != nil {
 			const mebibyte = 1 << 20 // grant.Clean rounds a mount's size up in the same way

@@ -28,7 +28,7 @@ type Note = string
 type History struct {
 	// budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
 	// Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-	// lowered below the pinned checkpoints.
+	// lowered below the pinned checkpoints, and removing the field keeps the budget.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -55,6 +55,9 @@ type History struct {
 	// +optional
 	KeepDaily *int32 `json:"keepDaily,omitempty"`
 }
+
+// BudgetBytes returns the budget, or 0 if that is unset.
+func (h History) BudgetBytes() int64 { return cmp.Or(h.Budget, &resource.Quantity{}).Value() }
 
 // Or returns a copy of h in which the unset fields are those of other.
 func (h History) Or(other History) History {

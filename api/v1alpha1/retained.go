@@ -12,7 +12,8 @@ const (
 	// backup has another UID, and so never repeats the request.
 	PurgeAnnotation = "mounts.datalayer.io/purge"
 	// PurgeFinalizer keeps a Workspace or a MountSnapshot with PurgeAnnotation until its data is purged. Without it, a
-	// workspace controller that is down during the deletion would miss the request, and retain the data.
+	// workspace controller that is down during the deletion would miss the request, and retain the data. Every temporary
+	// Workspace gets it too.
 	PurgeFinalizer = "mounts.datalayer.io/purge"
 	// StoreIDAnnotation has the status.storeID of a MountSnapshot, so that an object that is restored without its status
 	// adopts the same content. On a Workspace it only shows that there was data, so that a restored one does not start
@@ -165,7 +166,8 @@ type RetainedDirectory struct {
 	// +kubebuilder:validation:MaxLength=4096
 	// +optional
 	Base string `json:"base,omitempty"`
-	// workspace has the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot.
+	// workspace has the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot, and for
+	// a deleted temporary workspace that only its forks keep.
 	//
 	// +optional
 	Workspace *RetainedWorkspaceSpec `json:"workspace,omitempty"`
@@ -273,7 +275,7 @@ type RetainedWorkspaceSpec struct {
 	//
 	// +optional
 	Fork *ForkSource `json:"fork,omitempty"`
-	// temporary is true for a temporary workspace whose deletion the controller has not seen. Its data is kept for a day.
+	// temporary is true for a temporary workspace whose object was lost, and not deleted.
 	//
 	// +optional
 	Temporary bool `json:"temporary,omitzero"`

@@ -80,8 +80,8 @@ func (w *Workspace) HasRestoredStatus() bool {
 // Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.
 func (w *Workspace) Prepared() bool { return w.Status.Size != nil && !w.HasRestoredStatus() }
 
-// Opened reports whether the status shows that a node has had the workspace, or that it has adopted data. A false
-// result may be outdated.
+// Opened reports whether the status shows that a node has had the workspace, or that it stores a checkpoint or adopted
+// data. A false result may be outdated.
 func (w *Workspace) Opened() bool {
 	return w.Status.Record > 0 || w.Status.LostRecord != "" || w.Status.Adopted
 }

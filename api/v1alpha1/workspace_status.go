@@ -96,7 +96,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	LastUsedAt *metav1.Time `json:"lastUsedAt,omitempty"`
-	// record is the number of the latest record in the store, once a node has opened the workspace. After
+	// record is the number of the latest record in the store, once the workspace was opened or saved. After
 	// lostRecord, it stays until the next mount.
 	//
 	// +kubebuilder:validation:Minimum=1

@@ -332,7 +332,7 @@ controller:
     objects: 1000
     # Snapshots and workspaces in the store. On the shared volume, keep it well below its size.
     # @schema size
-    stored: 1536Gi
+    stored: 16Ti
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{node-mounts/home: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   # @schema {additionalProperties: {type: array, items: {type: string}}}
   labels: {}

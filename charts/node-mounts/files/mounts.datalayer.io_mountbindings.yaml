@@ -824,7 +824,7 @@ spec:
                                   description: |-
                                     budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
                                     Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-                                    lowered below the pinned checkpoints.
+                                    lowered below the pinned checkpoints, and removing the field keeps the budget.
                                   maxLength: 32
                                   type: string
                                   x-kubernetes-validations:

@@ -435,7 +435,7 @@ spec:
                 description: |-
                   limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
                   is unmounted or deleted. They apply to every object with an author or a user. For authors, they default to
-                  100 objects, 32Gi of nodeDisk, 8 holders and 96Gi stored.
+                  100 objects, 160Gi of nodeDisk, 8 holders and 1Ti stored.
                 properties:
                   holders:
                     description: holders is the number of holder Pods that were started

@@ -163,8 +163,9 @@ spec:
                 pattern: ^[a-z0-9-]+$
                 type: string
               workspace:
-                description: workspace has the base and the size that a Workspace
-                  needs to adopt the data. It is unset for a snapshot.
+                description: |-
+                  workspace has the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot, and for
+                  a deleted temporary workspace that only its forks keep.
                 properties:
                   fork:
                     description: fork is as in the Workspace.
@@ -283,7 +284,7 @@ spec:
                         description: |-
                           budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
                           Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-                          lowered below the pinned checkpoints.
+                          lowered below the pinned checkpoints, and removing the field keeps the budget.
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
@@ -372,8 +373,7 @@ spec:
                     type: object
                   temporary:
                     description: temporary is true for a temporary workspace whose
-                      deletion the controller has not seen. Its data is kept for a
-                      day.
+                      object was lost, and not deleted.
                     type: boolean
                 type: object
             required:

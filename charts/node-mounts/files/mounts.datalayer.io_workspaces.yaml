@@ -334,7 +334,7 @@ spec:
                     description: |-
                       budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
                       Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-                      lowered below the pinned checkpoints.
+                      lowered below the pinned checkpoints, and removing the field keeps the budget.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -1185,7 +1185,7 @@ spec:
                 type: string
               record:
                 description: |-
-                  record is the number of the latest record in the store, once a node has opened the workspace. After
+                  record is the number of the latest record in the store, once the workspace was opened or saved. After
                   lostRecord, it stays until the next mount.
                 format: int64
                 maximum: 9007199254740991

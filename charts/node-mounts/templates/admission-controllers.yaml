@@ -49,9 +49,9 @@ spec:
         request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
         ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
         variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
       reason: Forbidden
-      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, rewind nor dropHistory of one: this request needs another account"
+      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
     {{- end }}
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
@@ -125,9 +125,11 @@ spec:
     - name: ownFinalizers
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
-    - expression: request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds)
+    - expression: >-
+        request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) ||
+        has(dyn(oldObject).spec.fork) || dyn(oldObject).spec.?temporary.orValue(false)
       reason: Forbidden
-      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds: this request needs another account"
+      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&

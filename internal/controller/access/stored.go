@@ -76,6 +76,22 @@ func CheckWorkspace(name string, w *v1alpha1.Workspace) error {
 	return Problemf(v1alpha1.ReasonWorkspaceNotReady, "the Workspace %s is not ready yet: `kubectl describe workspace %[1]s` says why", name)
 }
 
+// CheckRelative returns a *Problem unless an object with the access a may fork or promote the named workspace. Only its
+// owner may, under its own policy: a fork pins its history, and keeps the setuid bits that a snapshot loses. w is empty if
+// it does not exist.
+func CheckRelative(a v1alpha1.Access, name string, w *v1alpha1.Workspace) error {
+	switch {
+	case w.UID == "", decode.Problem(w) != "":
+	case a.UserID() != w.Spec.UserID():
+		return Problemf(v1alpha1.ReasonPolicyDenied, "the Workspace %s belongs to another user, who alone can fork or promote it: start from a snapshot of it", name)
+	case a.PolicyName() != w.Spec.PolicyName():
+		return Problemf(v1alpha1.ReasonPolicyDenied, "the Workspace %s can be forked or promoted only under its own MountPolicy, %s", name, w.Spec.PolicyName())
+	case w.DeletionTimestamp != nil:
+		return Problemf(v1alpha1.ReasonTerminating, "the Workspace %s is being deleted", name)
+	}
+	return CheckWorkspace(name, w)
+}
+
 // CheckRetainedPolicy returns a *Problem if an object with the access a may not adopt its owner's retained data, because
 // that is another policy's. A service may change and purge only what its own policy has, and an adoption would make the
 // data that. An author has those rights under any policy.

@@ -116,7 +116,7 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 		snapshotBytes[f.Snapshot.Status.StoreID] = f.Snapshot.Status.DiskBytes
 	}
 	unpackedBytes := func(snapshotID, workspace string) int64 {
-		return max(snapshotBytes[snapshotID], s.snapshotDiskBytes(pod, workspace))
+		return max(snapshotBytes[snapshotID], s.inheritedDiskBytes(pod, workspace))
 	}
 	recorded := s.recordedCharges(pod)
 	result := recorded
@@ -156,7 +156,7 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 		d.charges = s.chargesOf(pod, s.forksOf(pod))
 		d.room = map[string]int64{}
 	}
-	unpacked := s.snapshotDiskBytes(pod, m.Workspace)
+	unpacked := s.inheritedDiskBytes(pod, m.Workspace)
 	if m.spec.snapshot != nil {
 		unpacked += m.spec.snapshot.Status.DiskBytes
 	}

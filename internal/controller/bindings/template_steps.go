@@ -2,6 +2,7 @@ package bindings
 
 import (
 	"cmp"
+	"fmt"
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -87,13 +88,23 @@ func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
 		if err := t.checkOwner(w); err != nil {
 			return err
 		}
-		return otherBaseProblem(w)
+		return t.conflictWith(w)
+	case t.awaitsBudget(w):
+		return refusalOrWait(w, "to get its history budget")
 	case !w.Prepared() || !isLarger(t.Size, w.Status.Size):
 		return nil
 	case isLarger(t.Size, w.Spec.Size):
 		return access.Problemf(v1alpha1.ReasonWorkspaceConflict, "the size of the Workspace %s has been lowered since the template asked for %s", t.name, t.Size)
 	}
 	return refusalOrWait(w, "to grow")
+}
+
+// awaitsBudget reports whether the template has given w a history budget that the workspace controller has not accepted.
+func (t template) awaitsBudget(w *v1alpha1.Workspace) bool {
+	budget := t.History.BudgetBytes()
+	isRequested := budget != 0 && budget == w.Spec.History.BudgetBytes()
+	isAccepted := budget == w.Status.HistoryBytes || w.ReadyCondition().Status == metav1.ConditionTrue
+	return isRequested && w.Prepared() && !isAccepted
 }
 
 // correctsDetail reports whether the template, which continues w, differs from the one that created w in a way that may
@@ -145,6 +156,9 @@ func (s *shared) checkCreation(t template) error {
 	if t.Git != nil && t.Git.Commit == v1alpha1.UnresolvedCommit {
 		return access.Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s cannot be created without a commit: repeat the call, or set git.commit", t.name)
 	}
+	if t.Fork != nil {
+		return s.checkFork(t)
+	}
 	if t.Snapshot == nil {
 		planned := &v1alpha1.Workspace{
 			ObjectMeta: metav1.ObjectMeta{Namespace: t.object.Namespace, Name: t.name},
@@ -159,13 +173,26 @@ func (s *shared) checkCreation(t template) error {
 	return s.checkPolicy(t, base)
 }
 
+// checkFork returns a problem if the cache shows that the template may not fork its origin. No event of the origin reaches
+// the template, so one that is missing or not ready is left to the workspace controller.
+func (s *shared) checkFork(t template) error {
+	origin := s.cachedWorkspace(t.object.Namespace, t.Fork.Workspace)
+	if origin == nil || !origin.Prepared() || origin.DeletionTimestamp != nil {
+		return nil
+	}
+	if err := access.CheckRelative(t.object.Spec.Access, origin.Name, origin); err != nil {
+		return err
+	}
+	return s.checkPolicy(t, origin)
+}
+
 // checkReplacement returns a problem unless w may be deleted, and then created from the template.
 func (s *shared) checkReplacement(t template, w *v1alpha1.Workspace) error {
 	if err := t.checkOwner(w); err != nil {
 		return err
 	}
 	if !w.Status.Abandoned && s.mayHaveData(w) {
-		return otherBaseProblem(w)
+		return t.conflictWith(w)
 	}
 	return s.checkCreation(t)
 }
@@ -176,8 +203,11 @@ func (s *shared) mayHaveData(w *v1alpha1.Workspace) bool {
 	if w.Opened() || w.ReadyCondition().Reason == v1alpha1.ReasonRetainedDataNotFound {
 		return true
 	}
-	if w.Spec.Snapshot == nil || !w.Prepared() {
+	if !w.Spec.InheritsBase() || !w.Prepared() {
 		return false
+	}
+	if w.Spec.Fork != nil { // only its pin may keep the checkpoint
+		return true
 	}
 	base := s.cachedSnapshot(w.Namespace, w.Spec.Snapshot.Name)
 	return access.CheckSnapshot(w.Spec.Snapshot.Name, base) != nil || base.ContentRef() != w.Status.Snapshot.Ref
@@ -209,7 +239,7 @@ func (t template) checkOwner(w *v1alpha1.Workspace) error {
 }
 
 // checkPolicy returns a problem unless the policy allows a copy of base, a MountSnapshot or a Workspace, with the
-// template's size.
+// template's size and history budget.
 func (s *shared) checkPolicy(t template, base any) error {
 	p, err := s.usablePolicy(t.object)
 	if err != nil {
@@ -219,7 +249,7 @@ func (s *shared) checkPolicy(t template, base any) error {
 	if t.Size != nil {
 		size = t.Size.Value()
 	}
-	_, refusal := policy.CheckCopy(p, t.object.Spec.Access, base, size)
+	_, refusal := policy.CheckCopy(p, t.object.Spec.Access, base, size, t.History.BudgetBytes())
 	return access.Refused(refusal)
 }
 
@@ -264,13 +294,19 @@ func terminatingProblem(name string) error {
 	return access.Problemf(v1alpha1.ReasonTerminating, "the Workspace %s is being deleted", name)
 }
 
-func otherBaseProblem(w *v1alpha1.Workspace) error {
+// conflictWith returns why the template does not continue w.
+func (t template) conflictWith(w *v1alpha1.Workspace) error {
+	if t.Fork == nil && t.Temporary != w.Spec.IsTemporary() {
+		return access.Problemf(v1alpha1.ReasonWorkspaceConflict, "the Workspace %s exists, and its setting temporary is %t, which cannot change", w.Name, w.Spec.IsTemporary())
+	}
 	base := string(grant.KindEmpty)
 	switch {
 	case w.Spec.Git != nil:
 		base = w.Spec.Git.URL + "@" + w.EffectiveSpec().Git.Commit
 	case w.Spec.Image != nil:
 		base = w.Spec.Image.Reference
+	case w.Spec.Fork != nil:
+		base = fmt.Sprintf("the checkpoint %d of the workspace %s", w.Spec.Fork.Checkpoint, w.Spec.Fork.Workspace)
 	case w.Spec.Snapshot != nil:
 		base = "the snapshot " + w.Spec.Snapshot.Name
 	}

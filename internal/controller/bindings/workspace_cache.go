@@ -47,6 +47,7 @@ func compactWorkspace(o any) (any, error) {
 	w.Status.Rewind = v1alpha1.RewindResult{RequestResult: w.Status.Rewind.RequestResult}
 	w.Status.Inodes = v1alpha1.Inodes{}
 	w.Status.Check = v1alpha1.Check{}
+	w.Status.Pins, w.Status.Forks = nil, nil
 	w.Status.SavedAt, w.Status.LastUsedAt = nil, nil
 	if w.Status.Writer != "" {
 		return w, nil

@@ -97,11 +97,11 @@ func keepsMount(mounts []grant.Mount, m grant.Mount) bool {
 	return containsMount(mounts, asGranted(mounts, m))
 }
 
-// snapshotDiskBytes returns what the snapshot beneath the workspace "NAME@ID" takes on a node, or 0.
-func (s *shared) snapshotDiskBytes(pod *corev1.Pod, ref string) int64 {
+// inheritedDiskBytes returns what the snapshot and the parent's checkpoint beneath the workspace "NAME@ID" take on a node, or 0.
+func (s *shared) inheritedDiskBytes(pod *corev1.Pod, ref string) int64 {
 	name, _, _ := strings.Cut(ref, "@")
 	if w := s.cachedWorkspace(pod.Namespace, name); w != nil {
-		return w.Status.Snapshot.DiskBytes
+		return w.Status.Snapshot.DiskBytes + w.Status.Parent.DiskBytes
 	}
 	return 0
 }

@@ -20,6 +20,7 @@ import (
 
 	"k8s.io/client-go/tools/record"
 	"k8s.io/utils/clock"
+	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -50,6 +51,8 @@ type Catalog struct {
 	Informers
 	// RequestRetention asks package retention to reconcile a directory. That package sets it.
 	RequestRetention func(namespace, id string)
+	// RequestWorkspace asks package workspaces to reconcile a Workspace. That package sets it.
+	RequestWorkspace func(ctrl.Request)
 	// IndexMemory is shared by the snapshots, checks, rewinds and drops that the controller carries out itself.
 	IndexMemory indexmemory.Budget
 
@@ -57,7 +60,8 @@ type Catalog struct {
 	// pendingCommits maps the path of a directory to the number of its last record whose commit had no clear result.
 	pendingCommits sync.Map
 	// ledgers maps the name of a namespace to its *ledger.
-	ledgers sync.Map
+	ledgers    sync.Map
+	pinChanges pinChanges
 }
 
 // Series returns the records of a directory.

@@ -65,6 +65,8 @@ func (c *Catalog) Create(ctx context.Context, dir Directory, first records.Recor
 		return records.Record{}, access.Problemf(v1alpha1.ReasonRetainedDataNotFound, "its directory %s has been purged: delete this object, and create it again", dir.ID)
 	case next.Object.UID != first.Object.UID:
 		return records.Record{}, access.Problemf(v1alpha1.ReasonRetainedDataConflict, "another object has adopted its directory %s: delete this one, and create it again", dir.ID)
+	case next.Object.Origin.Fork != first.Object.Origin.Fork: // the earlier attempt may have pinned another parent
+		return records.Record{}, access.Problemf(v1alpha1.ReasonWorkspaceConflict, "the Workspace %s was replaced while it was being forked: delete this fork, and create it again", first.Object.Origin.Fork.Name)
 	case next.Object == first.Object, next.WasOpened():
 		return dir.Head, nil
 	default: // the spec has changed since the earlier attempt

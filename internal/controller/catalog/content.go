@@ -1,6 +1,8 @@
 package catalog
 
 import (
+	"fmt"
+
 	"k8s.io/apimachinery/pkg/api/resource"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -13,7 +15,11 @@ import (
 
 // RetainedSpec returns the base and the size from the spec of the workspace that a record describes.
 func RetainedSpec(stored records.Object) *v1alpha1.RetainedWorkspaceSpec {
-	spec := &v1alpha1.RetainedWorkspaceSpec{Revision: stored.Origin.Revision, Size: resource.NewQuantity(stored.Size, resource.BinarySI)}
+	spec := &v1alpha1.RetainedWorkspaceSpec{Revision: stored.Origin.Revision, Size: resource.NewQuantity(stored.Size, resource.BinarySI), Temporary: stored.Temporary}
+	if origin := stored.Origin.Fork; origin.ID != "" {
+		spec.Fork = &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: origin.Checkpoint, Digest: origin.Root.String()}
+		return spec
+	}
 	if ref, err := grant.ParseObjectRef(stored.Origin.Snapshot); err == nil {
 		spec.Snapshot = &v1alpha1.SnapshotSource{Name: ref.Name}
 		return spec
@@ -28,6 +34,9 @@ func RetainedSpec(stored records.Object) *v1alpha1.RetainedWorkspaceSpec {
 
 // DescribeOrigin names a base for a user.
 func DescribeOrigin(origin records.Origin) string {
+	if origin.Fork.ID != "" {
+		return fmt.Sprintf("the checkpoint %d of the workspace %s", origin.Fork.Checkpoint, origin.Fork.Name)
+	}
 	if ref, err := grant.ParseObjectRef(origin.Snapshot); err == nil {
 		return "the snapshot " + ref.Name
 	}
@@ -42,10 +51,17 @@ func DescribeOrigin(origin records.Origin) string {
 func GitBaseBytes(head records.Record, checkoutSize int64) int64 {
 	stored := pack.TotalSize(head.Git.Packs)
 	isIntact := head.Git.Exists() && !head.HasDamagedGit()
-	if isIntact || head.Object.Origin.Base.Kind != grant.KindGit {
+	if isIntact || head.IsFork() || head.Object.Origin.Base.Kind != grant.KindGit {
 		return stored
 	}
 	return stored + checkoutSize
+}
+
+// HistoryBytes returns what the history of a workspace counts against limits.stored. That is its budget, or what the packs
+// still take beyond the workspace's own share, because only the next prune applies a lowered budget.
+func HistoryBytes(head records.Record) int64 {
+	beyondShare := pack.TotalSize(head.Packs) - grant.StoreFactor*head.Object.Size
+	return max(grant.HistoryBudget(head.Object.Size, head.Object.HistoryBudget), beyondShare)
 }
 
 // KeepOf returns the numbers of checkpoints that a spec.history keeps.

@@ -34,7 +34,7 @@ const (
 type Directory struct {
 	Namespace, ID string
 	State         State
-	// Head is the newest record. In the state Unreadable, only its Object is set, from an older record if one is intact.
+	// Head is the newest record. In the state Unreadable, only its Object and Pins are set, from an older record.
 	Head records.Record
 	// Err is the cause of the state Unreadable.
 	Err error
@@ -51,12 +51,18 @@ func (d Directory) Owner() v1alpha1.RetainedOwner {
 	return v1alpha1.RetainedOwner{User: stored.Owner, Author: stored.OwnerIsAuthor, Policy: stored.Policy}
 }
 
-// IsDisposable reports whether the directory is to be purged as soon as its object is gone.
+// IsDisposable reports whether the directory is to be purged as soon as its object and its forks are gone.
 func (d Directory) IsDisposable(now time.Time) bool {
 	expiresAt := d.Head.Object.ExpiresAt
 	hasExpired := !expiresAt.IsZero() && !now.Before(expiresAt)
-	return d.State == Empty || d.Head.Object.Temporary || hasExpired
+	return d.State == Empty || d.IsDiscarded() || hasExpired
 }
+
+// IsDiscarded reports whether the directory is that of a temporary workspace that was deleted. Nothing adopts it.
+func (d Directory) IsDiscarded() bool { return d.Head.Object.Temporary && d.Head.IsDeleted() }
+
+// HasForks reports whether forks need the directory, so that it must not be purged.
+func (d Directory) HasForks() bool { return len(d.Head.Forks()) > 0 }
 
 // ListAll returns the IDs in a namespace, or the namespaces in ".". Its cost grows with their number, so no user may wait
 // for it.
@@ -117,7 +123,7 @@ func (c *Catalog) describe(ctx context.Context, dir *Directory) error {
 			return err
 		}
 		w := v1alpha1.Workspace{Status: v1alpha1.WorkspaceStatus{
-			Size: resource.NewQuantity(head.Object.Size, resource.BinarySI), Recovered: recovered,
+			Size: resource.NewQuantity(head.Object.Size, resource.BinarySI), HistoryBytes: HistoryBytes(head), Recovered: recovered,
 			BaseBytes: GitBaseBytes(head, c.GitCheckoutSize), Snapshot: v1alpha1.BaseSnapshot{Bytes: pack.TotalSize(head.Snapshot.Packs)},
 		}}
 		dir.Bytes = w.StoredBytes()
@@ -146,7 +152,7 @@ func (c *Catalog) describeWithoutHead(ctx context.Context, dir *Directory, headE
 		if err != nil && !IsUnreadable(err) {
 			return err
 		}
-		dir.Head.Object = older.Object
+		dir.Head.Object, dir.Head.Pins = older.Object, older.Pins
 	default:
 		return headErr
 	}

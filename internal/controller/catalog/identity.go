@@ -141,12 +141,12 @@ func SnapshotExpiry(s *v1alpha1.MountSnapshot) time.Time {
 // directory does not count, so a restored workspace gets its whole TTL. If head is the zero value, the result may be
 // too early, but is never too late.
 func IdleExpiry(w *v1alpha1.Workspace, head records.Record) time.Time {
-	if w.Spec.IdleTTLSeconds == 0 {
+	if w.Spec.IdleTTL() == 0 {
 		return time.Time{}
 	}
 	starts := []time.Time{w.CreationTimestamp.Time, head.AssignedAt, head.LastUsedAt()}
 	if w.Status.LastUsedAt != nil {
 		starts = append(starts, w.Status.LastUsedAt.Time)
 	}
-	return slices.MaxFunc(starts, time.Time.Compare).Add(time.Duration(w.Spec.IdleTTLSeconds) * time.Second)
+	return slices.MaxFunc(starts, time.Time.Compare).Add(w.Spec.IdleTTL())
 }

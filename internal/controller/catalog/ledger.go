@@ -24,8 +24,8 @@ type charge struct {
 	user  user
 	bytes int64
 	state chargeState
-	// reservedSize is the size of a workspace for which room was last reserved, or 0.
-	reservedSize int64
+	// reservedBound is the boundOf a workspace for which room was last reserved, or 0.
+	reservedBound int64
 }
 
 // user is whom a limit applies to.
@@ -142,11 +142,25 @@ func (c *Catalog) Charge(o v1alpha1.Checked) {
 	}
 	next := liveCharge(s)
 	if w, isWorkspace := o.(*v1alpha1.Workspace); isWorkspace {
-		// The head may record a growth that has not reached the status, and a workspace never shrinks.
-		next.reservedSize = l.charges[s.StoreID].reservedSize
-		next.bytes += grant.StoreFactor * max(next.reservedSize-w.Status.Size.Value(), 0)
+		// The head may record a growth that has not reached the status.
+		next.reservedBound = l.charges[s.StoreID].reservedBound
+		next.bytes += max(next.reservedBound-boundOf(w), 0)
 	}
 	l.claim(s.StoreID, next)
+}
+
+// boundOf returns the part of a workspace's charge that follows from its size and its history's budget.
+func boundOf(w *v1alpha1.Workspace) int64 {
+	return grant.StoreFactor*w.Status.Size.Value() + w.Status.HistoryBytes
+}
+
+// LowerReservation ends the reservation beyond what a workspace's status shows, once its head records a smaller budget.
+func (c *Catalog) LowerReservation(w *v1alpha1.Workspace) {
+	l := c.lockLedger(w.Namespace)
+	defer l.mu.Unlock()
+	lowered := l.charges[w.Status.StoreID]
+	lowered.reservedBound = 0
+	l.set(w.Status.StoreID, lowered)
 }
 
 func liveCharge(s *Summary) charge {
@@ -179,7 +193,7 @@ func (c *Catalog) chargeOf(dir Directory, namespace NamespaceIdentity) charge {
 		found.state = chargedUnsized
 	case objectExists:
 		found.state = chargedLive
-	case dir.IsDisposable(c.Clock.Now()):
+	case dir.IsDisposable(c.Clock.Now()) && !dir.HasForks():
 		found.state = chargedDeleted
 	}
 	return found

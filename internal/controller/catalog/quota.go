@@ -26,7 +26,7 @@ func (c *Catalog) Reserve(ctx context.Context, o client.Object, namespace Namesp
 	desired := charge{user: userOf(v1alpha1.OwnerOf(access.Of(o))), state: chargedUnsized}
 	if w, isWorkspace := o.(*v1alpha1.Workspace); isWorkspace {
 		desired.bytes, desired.state = w.StoredBytes(), chargedLive
-		desired.reservedSize = w.Status.Size.Value()
+		desired.reservedBound = boundOf(w)
 	}
 	l := c.lockLedger(o.GetNamespace())
 	defer l.mu.Unlock()
@@ -138,7 +138,7 @@ func (a allowance) exceeded(o client.Object) error {
 		if w.Status.BaseBytes > 0 && !w.Status.Base.IsStored() {
 			remedy += ", including " + format(w.Status.BaseBytes) + " until its Git base is stored (the chart's kinds.git.checkoutSize)"
 		}
-		remedy += ": lower spec.size, or purge other workspaces or snapshots with `node-mounts delete`"
+		remedy += ": lower spec.size or spec.history.budget, or purge other workspaces or snapshots with `node-mounts delete`"
 	}
 	if retained := a.ofUser.retainedBytes; retained > 0 {
 		remedy += "; or purge the " + format(retained) + " of retained data that `node-mounts retained list` shows"

@@ -40,7 +40,7 @@ type workspaceFlags struct {
 func workspacesCommand(t timing) *cobra.Command {
 	s := settings{timing: t}
 	f := &workspaceFlags{
-		stored:          resource.QuantityValue{Quantity: resource.MustParse("1536Gi")},
+		stored:          resource.QuantityValue{Quantity: resource.MustParse("16Ti")},
 		gitCheckoutSize: resource.QuantityValue{Quantity: resource.MustParse("2Gi")},
 	}
 	cmd := &cobra.Command{

@@ -73,14 +73,14 @@ func (r *Reconciler) passToNamesakes(ctx context.Context, req ctrl.Request, d *d
 }
 
 // wentWithItsCRD reports whether an object was deleted together with its CRD, which shows nothing about its data.
-func (r *Reconciler) wentWithItsCRD(ctx context.Context, d *deletion) (bool, error) {
-	name := strings.ToLower(d.Kind) + "s." + v1alpha1.GroupVersion.Group
+func (r *Reconciler) wentWithItsCRD(ctx context.Context, o client.Object) (bool, error) {
+	name := strings.ToLower(string(catalog.KindOf(o))) + "s." + v1alpha1.GroupVersion.Group
 	crd := &metav1.PartialObjectMetadata{TypeMeta: metav1.TypeMeta{APIVersion: "apiextensions.k8s.io/v1", Kind: "CustomResourceDefinition"}}
 	err := r.Reader.Get(ctx, client.ObjectKey{Name: name}, crd)
 	if client.IgnoreNotFound(err) != nil {
 		return false, fmt.Errorf("getting the CRD: %w", err)
 	}
 	isMissing := err != nil
-	isReinstalled := crd.CreationTimestamp.After(d.CreationTimestamp.Time)
+	isReinstalled := crd.CreationTimestamp.After(o.GetCreationTimestamp().Time)
 	return isMissing || isReinstalled || crd.DeletionTimestamp != nil, nil
 }

@@ -16,9 +16,6 @@ const (
 	// in progress at the purge, and their files are deleted with it. A request that arrives even later brings a part of the
 	// directory back, which then looks damaged.
 	TombstoneLifetime = 24 * time.Hour
-	// temporaryTombstoneLifetime applies to a temporary snapshot. A service creates those by the thousand, and nothing
-	// adopts one that comes back.
-	temporaryTombstoneLifetime = time.Hour
 	// DependentRetention is the retention of a snapshot with an owner reference. A service may create those all day, and
 	// has declared when they are no longer needed. The time is for an object that is only being replaced.
 	DependentRetention = 10 * time.Minute
@@ -66,6 +63,8 @@ func (f facts) nextStep() step {
 	dir := f.dir
 	request := f.currentRetainedData()
 	purgeRequested := request != nil && v1alpha1.PurgeRequested(request)
+	deletionPurges := f.deletion.requestsPurge(dir) && mayPurge(dir, f.namespace)
+	shouldPurge := purgeRequested || deletionPurges
 	switch {
 	case f.isInUse, dir.State == catalog.Absent:
 		return noStep
@@ -77,7 +76,7 @@ func (f facts) nextStep() step {
 		return transfer
 	case purgeRequested && !mayPurge(dir, f.namespace):
 		return refusePurge
-	case purgeRequested, f.deletion.requestsPurge(dir) && mayPurge(dir, f.namespace):
+	case shouldPurge && !dir.HasForks():
 		return purge
 	case dir.State == catalog.Unreadable, !f.isOfThisCluster():
 		return noStep
@@ -108,11 +107,8 @@ func (f facts) tombstoneStep() step {
 // tombstoneExpiry returns when this controller deletes the directory's tombstone, or the zero time for never.
 func (f facts) tombstoneExpiry() time.Time {
 	head := f.dir.Head
-	switch {
-	case !head.Purged, head.KeepTombstone, !f.isOfThisCluster():
+	if !head.Purged || head.KeepTombstone || !f.isOfThisCluster() {
 		return time.Time{}
-	case head.Object.Temporary:
-		return head.Time.Add(temporaryTombstoneLifetime)
 	}
 	return head.Time.Add(TombstoneLifetime)
 }
@@ -178,6 +174,8 @@ func (f facts) purgeAt() time.Time {
 	switch {
 	case f.dir.State != catalog.Filled, !f.isOfThisCluster():
 		return time.Time{}
+	case f.dir.IsDiscarded():
+		return head.DeletedAt
 	case head.DeletedAt.IsZero():
 		return head.Object.ExpiresAt
 	}
@@ -185,6 +183,9 @@ func (f facts) purgeAt() time.Time {
 }
 
 func (f facts) isPurgeDue() bool {
+	if f.dir.HasForks() { // the end of the last one causes a reconcile
+		return false
+	}
 	due := f.purgeAt()
 	retentionIsOver := !due.IsZero() && !f.now.Before(due) && !f.isAwaited
 	return retentionIsOver || f.dir.IsDisposable(f.now)

@@ -13,11 +13,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
+// ErrHasForks means that a purge must wait, because forks need the directory.
+var ErrHasForks = errors.New("forks need the workspace's data")
+
 // Purge commits a tombstone to a directory that was just read, and deletes its content. It can be repeated. It leaves the
 // directories of other clusters and of newer releases alone.
 //
-// The tombstone competes with an adoption, and with a node that opens the workspace. If it loses, the error is
-// records.ErrConflict, and nothing is deleted.
+// The tombstone competes with an adoption, with a new fork, and with a node that opens the workspace. If it loses, the
+// error is records.ErrConflict, and nothing is deleted. Other errors: ErrHasForks.
 func (r *Reconciler) Purge(ctx context.Context, dir catalog.Directory) error {
 	namespace, err := r.Identify(ctx, dir.Namespace)
 	if err != nil {
@@ -26,8 +29,23 @@ func (r *Reconciler) Purge(ctx context.Context, dir catalog.Directory) error {
 	if dir.State == catalog.Absent || !mayPurge(dir, namespace) {
 		return nil
 	}
+	if err := r.dropEndedForks(ctx, &dir); err != nil {
+		return err
+	}
+	if dir.HasForks() {
+		return ErrHasForks
+	}
 	defer r.RequestRetention(dir.Namespace, dir.ID) // which ends the charge, and deletes the tombstone in time
 	return r.purge(ctx, &dir, namespace)
+}
+
+// dropEndedForks removes the forks that are gone from dir. That needs no commit, because they cannot come back.
+func (r *Reconciler) dropEndedForks(ctx context.Context, dir *catalog.Directory) error {
+	ended, err := r.EndedForks(ctx, dir.Namespace, dir.Head)
+	for _, id := range ended {
+		dir.Head.RemoveFork(id)
+	}
+	return err
 }
 
 // mayPurge reports whether nothing shows that a directory is another cluster's, or a newer release's.
@@ -37,7 +55,7 @@ func mayPurge(dir catalog.Directory, namespace catalog.NamespaceIdentity) bool {
 	return !isOfOtherCluster && !errors.Is(dir.Err, records.ErrNewer)
 }
 
-// purge commits a tombstone unless the head is one, deletes everything beside it, and updates dir.
+// purge commits a tombstone unless the head is one, deletes everything beside it, ends a fork's pin, and updates dir.
 func (r *Reconciler) purge(ctx context.Context, dir *catalog.Directory, namespace catalog.NamespaceIdentity) error {
 	if dir.State != catalog.Purged {
 		tombstone, err := r.tombstoneFor(ctx, *dir, namespace)
@@ -50,7 +68,9 @@ func (r *Reconciler) purge(ctx context.Context, dir *catalog.Directory, namespac
 		}
 		dir.State = catalog.Purged
 	}
-	return r.Series(dir.Namespace, dir.ID).DeleteContent(ctx)
+	deleteErr := r.Series(dir.Namespace, dir.ID).DeleteContent(ctx) // first, because it makes room on a full volume
+	unpinErr := r.UnpinForFork(ctx, *dir)
+	return errors.Join(deleteErr, unpinErr)
 }
 
 // tombstoneFor returns the record that purges a directory. A damaged head does not show whether a node keeps changes, so
@@ -75,24 +95,42 @@ func (r *Reconciler) tombstoneFor(ctx context.Context, dir catalog.Directory, na
 	return tombstone, nil
 }
 
-// PurgeIfRequested purges the directory of an object that is being deleted, if its user has asked for that.
+// PurgeIfRequested purges the directory of an object that is being deleted, if its user has asked for that or if it is a
+// temporary workspace. Only the first waits for forks, with ErrHasForks. A temporary workspace is purged after them.
 func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) error {
 	id := catalog.StoreID(o)
-	if id == "" || !v1alpha1.PurgeRequested(o) {
+	if id == "" || !isPurgedAtDeletion(o) {
 		return nil
 	}
 	dir, err := r.Read(ctx, o.GetNamespace(), id)
 	if err != nil {
 		return err
 	}
-	return r.Purge(ctx, dir)
+	if v1alpha1.PurgeRequested(o) {
+		return r.Purge(ctx, dir)
+	}
+	if goesWithCRD, err := r.wentWithItsCRD(ctx, o); goesWithCRD || err != nil {
+		return err
+	}
+	if err := r.Purge(ctx, dir); !errors.Is(err, ErrHasForks) || dir.State == catalog.Unreadable {
+		return err
+	}
+	marked := dir.Head
+	marked.DeletedAt = r.Clock.Now().UTC()
+	return r.commit(ctx, &dir, marked, "recording the deletion")
+}
+
+func isPurgedAtDeletion(o client.Object) bool {
+	w, isWorkspace := o.(*v1alpha1.Workspace)
+	isTemporary := isWorkspace && w.Spec.IsTemporary() && w.Prepared()
+	return isTemporary || v1alpha1.PurgeRequested(o)
 }
 
 // SetPurgeFinalizer keeps a finalizer on an object while its purge is still to come, so that a controller that is down
 // cannot miss the request. It reports whether it has changed the object.
 func SetPurgeFinalizer(o client.Object) bool {
 	isDeleted := o.GetDeletionTimestamp() != nil
-	if isDeleted || !v1alpha1.PurgeRequested(o) {
+	if isDeleted || !isPurgedAtDeletion(o) {
 		return controllerutil.RemoveFinalizer(o, v1alpha1.PurgeFinalizer)
 	}
 	return controllerutil.AddFinalizer(o, v1alpha1.PurgeFinalizer)

@@ -75,15 +75,17 @@ func (r *Reconciler) readFacts(ctx context.Context, req ctrl.Request, deleted *d
 	}
 	if deleted.concerns(f.dir) {
 		f.deletion = deleted
-		if f.wentWithCRD, err = r.wentWithItsCRD(ctx, deleted); err != nil {
+		if f.wentWithCRD, err = r.wentWithItsCRD(ctx, deleted.Summary); err != nil {
 			return f, err
 		}
 	}
 	namesake := r.namesakeOf(f.dir)
 	f.isInUse = namesake.StoreID == f.dir.ID
 	f.isAwaited = namesake.MayAdopt && f.dir.Owner().Is(namesake.Owner.Access())
-	f.objectExists, err = r.objectExists(ctx, f)
-	return f, err
+	if f.objectExists, err = r.objectExists(ctx, f); err != nil || f.objectExists || !f.isOfThisCluster() {
+		return f, err
+	}
+	return f, r.dropEndedForks(ctx, &f.dir)
 }
 
 func isFileName(name string) bool {

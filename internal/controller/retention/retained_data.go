@@ -55,7 +55,8 @@ func (r *Reconciler) retainedDataOf(req ctrl.Request) []*v1alpha1.RetainedData {
 // desiredRetainedData returns the RetainedData that should show the directory, or nil if none should.
 func (f facts) desiredRetainedData() *v1alpha1.RetainedData {
 	dir := f.dir
-	isRetained := dir.State == catalog.Filled && !dir.Head.Object.Temporary
+	isPurgedNext := dir.IsDiscarded() && !dir.HasForks()
+	isRetained := dir.State == catalog.Filled && !isPurgedNext
 	isShown := isRetained || dir.State == catalog.Unreadable
 	if !isShown || f.objectExists {
 		return nil
@@ -89,6 +90,7 @@ func describe(dir catalog.Directory) v1alpha1.RetainedDirectory {
 		Namespace: dir.Namespace, NamespaceUID: types.UID(stored.NamespaceUID), Name: cmp.Or(stored.Name, unknown), StoreID: dir.ID,
 		Owner: dir.Owner(), Bytes: dir.Bytes, Reason: v1alpha1.RetainedDeleted, DeletedAt: catalog.OptionalTime(dir.Head.DeletedAt),
 	}
+	data.Forks = catalog.ForkNames(dir.Head)
 	data.Owner.Policy = cmp.Or(data.Owner.Policy, unknown)
 	if data.DeletedAt == nil {
 		data.Reason = v1alpha1.RetainedObjectMissing
@@ -97,7 +99,7 @@ func describe(dir catalog.Directory) v1alpha1.RetainedDirectory {
 		return data
 	}
 	data.Base = catalog.DescribeOrigin(stored.Origin)
-	if stored.Kind == records.KindWorkspace {
+	if stored.Kind == records.KindWorkspace && !dir.IsDiscarded() {
 		data.Workspace = catalog.RetainedSpec(stored)
 		if keepsDefault := dir.Head.Keep.Effective() == (records.Keep{}).Effective(); !keepsDefault {
 			data.Workspace.History = catalog.HistoryOf(dir.Head.Keep)

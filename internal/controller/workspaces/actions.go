@@ -1,12 +1,12 @@
 package workspaces
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -29,10 +30,12 @@ const (
 	reclaim                 // adopt the workspace's own directory again
 	recordSettings          // commit plan.record, with the parts of the spec that can change
 	discardRecovered        // delete the recovered changes of plan.discarded
+	recordUnpins            // commit plan.record, which lacks some pins
+	resize                  // authorize, charge and record spec.size and spec.history.budget
+	recordPins              // admit and commit plan.newPins
 	saveReleased            // add the checkpoint for a save request while no node holds the lock
 	recordDecisions         // commit plan.record, which starts or ends a rewind or a drop
 	requestOfWriter         // write plan.request to the writer's Pod
-	grow                    // authorize, charge and record spec.size
 	expire                  // delete the idle workspace
 )
 
@@ -47,14 +50,18 @@ func (r *reconciler) perform(ctx context.Context, w *v1alpha1.Workspace, p plan,
 		head, err = r.commit(ctx, w, p.record, "recording the workspace's settings")
 	case discardRecovered:
 		err = r.discardRecovered(ctx, w, p.discarded, f)
+	case recordUnpins:
+		head, err = r.commit(ctx, w, p.record, "unpinning a checkpoint")
+	case resize:
+		head, err = r.resize(ctx, w, head)
+	case recordPins:
+		head, err = r.recordPins(ctx, w, p.newPins, f)
 	case saveReleased:
 		head, err = r.saveReleased(ctx, w, head)
 	case recordDecisions:
 		head, err = r.commit(ctx, w, p.record, "recording the request")
 	case requestOfWriter:
 		err = r.writeRequest(ctx, f.pod.object, w.Status.Writer, p.request)
-	case grow:
-		head, err = r.grow(ctx, w, head)
 	case expire:
 		err = r.expire(ctx, w, head)
 	}
@@ -126,22 +133,79 @@ func (r *reconciler) writeRequest(ctx context.Context, pod *corev1.Pod, writer s
 	return r.Annotate(ctx, pod, r.Names.SaveRequests, requests.Encode())
 }
 
-// grow returns the head that records the larger size.
-func (r *reconciler) grow(ctx context.Context, w *v1alpha1.Workspace, head records.Record) (records.Record, error) {
-	allowed, err := r.authorize(ctx, w)
+// resize returns the head that records a larger size, another budget for the history, or both.
+func (r *reconciler) resize(ctx context.Context, w *v1alpha1.Workspace, head records.Record) (records.Record, error) {
+	resized := w.DeepCopy()
+	if isGrowing(w) {
+		resized.Status.Size = w.Spec.Size
+	}
+	next := withSettings(head, resized)
+	next.Object.HistoryBudget = cmp.Or(w.Spec.History.BudgetBytes(), head.Object.HistoryBudget)
+	if isLowered := budgetOf(next) < budgetOf(head); isLowered {
+		if err := r.CheckPins(ctx, r.SeriesOf(w), next); err != nil {
+			return head, catalog.PinProblem(w.Name, fmt.Errorf("spec.history.budget cannot be lowered: %w", err))
+		}
+	}
+	needsRoom := isGrowing(w) || budgetOf(next) > budgetOf(head)
+	if needsRoom {
+		if err := r.reserveGrowth(ctx, resized, head, &next); err != nil {
+			return head, err
+		}
+	}
+	r.Audit(catalog.AuditRecord(audit.PrepareWorkspace, resized))
+	committed, err := r.commit(ctx, w, next, "recording the workspace's size")
+	if err == nil && !needsRoom {
+		r.LowerReservation(w)
+	}
+	return committed, err
+}
+
+// reserveGrowth authorizes and charges the step from head to next. If the policy does not let a default budget grow with the
+// size, it sets the budget of next.
+func (r *reconciler) reserveGrowth(ctx context.Context, resized *v1alpha1.Workspace, head records.Record, next *records.Record) error {
+	allowed, err := r.authorize(ctx, resized)
 	if err != nil {
-		return head, err
+		return err
 	}
-	grown := w.DeepCopy()
-	grown.Status.Size = w.Spec.Size
-	if _, err := allowed.checkSize(grown); err != nil {
-		return head, err
+	var raised int64 // a budget that the workspace has already needs no permission
+	if next.Object.HistoryBudget > budgetOf(head) {
+		raised = next.Object.HistoryBudget
 	}
-	if _, err := r.Reserve(ctx, grown, allowed.namespace); err != nil {
-		return head, err
+	decision, err := allowed.decide(resized, raised)
+	if err != nil {
+		return err
 	}
-	r.Audit(catalog.AuditRecord(audit.PrepareWorkspace, grown))
-	return r.commit(ctx, w, withSettings(head, grown), "recording the workspace's size")
+	if limitsDefault := next.Object.HistoryBudget == 0 && decision.HistoryBudget > 0; limitsDefault {
+		next.Object.HistoryBudget = max(decision.HistoryBudget, budgetOf(head))
+	}
+	resized.Status.HistoryBytes = catalog.HistoryBytes(*next)
+	_, err = r.Reserve(ctx, resized, allowed.namespace)
+	return err
+}
+
+func budgetOf(head records.Record) int64 {
+	return grant.HistoryBudget(head.Object.Size, head.Object.HistoryBudget)
+}
+
+// recordPins returns the head with those of the pins that are admitted, and adds the others to the facts.
+func (r *reconciler) recordPins(ctx context.Context, w *v1alpha1.Workspace, pins []v1alpha1.Pin, f *facts) (records.Record, error) {
+	next := f.head
+	for _, pin := range pins {
+		err := r.AddPin(ctx, r.SeriesOf(w), &next, records.Pin{Checkpoint: pin.Checkpoint, ObjectUID: string(w.UID)}, catalog.RootOf(pin.Digest))
+		err = catalog.PinProblem(w.Name, err)
+		problem, isProblem := errors.AsType[*access.Problem](err)
+		switch {
+		case isProblem && v1alpha1.Explain(problem.Reason).State == v1alpha1.MountFailed:
+			f.refusedPins = append(f.refusedPins, v1alpha1.PinStatus{Pin: pin, Reason: problem.Reason, Message: catalog.Truncate(problem.Message)})
+			r.Warn(w, problem.Reason, problem.Message)
+		case err != nil:
+			return f.head, err
+		}
+	}
+	if len(f.refusedPins) == len(pins) {
+		return f.head, nil
+	}
+	return r.commit(ctx, w, next, "pinning the checkpoint")
 }
 
 // expire deletes a workspace unless its object or its directory has changed since the plan.
@@ -154,12 +218,22 @@ func (r *reconciler) expire(ctx context.Context, w *v1alpha1.Workspace, head rec
 	if _, err := r.commit(ctx, w, head, "marking the idle workspace as deleted"); err != nil {
 		return err
 	}
+	if err := r.deleteVersion(ctx, w); err != nil {
+		return err
+	}
+	outcome := fmt.Sprintf("for %s, a Workspace with the same name and owner gets its files back", r.retention.Retention)
+	if w.Spec.IsTemporary() {
+		outcome = "it is temporary, so its files are purged"
+	}
+	r.Inform(w, v1alpha1.EventExpired, fmt.Sprintf("deleted after %s without use: %s", w.Spec.IdleTTL(), outcome))
+	return nil
+}
+
+// deleteVersion deletes a workspace, unless it has changed since it was read.
+func (r *reconciler) deleteVersion(ctx context.Context, w *v1alpha1.Workspace) error {
 	err := r.Writer.Delete(ctx, w.DeepCopy(), client.Preconditions{UID: &w.UID, ResourceVersion: &w.ResourceVersion})
 	if client.IgnoreNotFound(err) != nil {
 		return fmt.Errorf("deleting the idle Workspace: %w", err)
 	}
-	ttl := time.Duration(w.Spec.IdleTTLSeconds) * time.Second
-	r.Inform(w, v1alpha1.EventExpired,
-		fmt.Sprintf("deleted after %s without use: for %s, a Workspace with the same name and owner gets its files back", ttl, r.retention.Retention))
 	return nil
 }

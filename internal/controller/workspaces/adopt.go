@@ -26,13 +26,17 @@ func (r *reconciler) adopt(ctx context.Context, w *v1alpha1.Workspace, dir catal
 	if err := retention.CheckPolicy(w, dir); err != nil {
 		return head, err
 	}
+	if isTemporary := dir.Head.Object.Temporary; isTemporary != w.Spec.IsTemporary() {
+		return head, access.Problemf(v1alpha1.ReasonRetainedDataConflict,
+			"an earlier Workspace of this name has left retained data: set temporary to %t to get it back, choose another name, or purge it with `node-mounts retained purge %s -n %s`", isTemporary, w.Name, w.Namespace)
+	}
 	if !continuesBase(w.Spec, catalog.RetainedSpec(dir.Head.Object)) {
 		return head, access.Problemf(v1alpha1.ReasonRetainedDataConflict,
 			"the retained data of an earlier Workspace of this name has another base, %s: use that base to get it back, choose another name, or purge it with `node-mounts retained purge %s -n %s`",
 			catalog.DescribeOrigin(dir.Head.Object.Origin), w.Name, w.Namespace)
 	}
 	setAdoptedContent(w, dir)
-	if _, err := allowed.checkSize(w); err != nil {
+	if _, err := allowed.decide(w, 0); err != nil {
 		return head, err
 	}
 	if head, err = r.retention.Adopt(ctx, w, dir, allowed.namespace); err != nil {
@@ -46,7 +50,7 @@ func (r *reconciler) adopt(ctx context.Context, w *v1alpha1.Workspace, dir catal
 // continuesBase reports whether a spec continues retained data. The rule is that of a template, so a revision may have
 // moved. As in an update, the same commit may come from another URL.
 func continuesBase(spec v1alpha1.WorkspaceSpec, retained *v1alpha1.RetainedWorkspaceSpec) bool {
-	template := v1alpha1.WorkspaceTemplate{Git: spec.Git.DeepCopy(), Revision: spec.Revision, Image: spec.Image, Snapshot: spec.Snapshot}
+	template := v1alpha1.WorkspaceTemplate{Git: spec.Git.DeepCopy(), Revision: spec.Revision, Image: spec.Image, Snapshot: spec.Snapshot, Fork: spec.Fork, Temporary: spec.Temporary}
 	if spec.StartsEmpty() {
 		template.Empty = &v1alpha1.EmptySource{}
 	}
@@ -63,6 +67,7 @@ func setAdoptedContent(w *v1alpha1.Workspace, dir catalog.Directory) {
 	origin := head.Object.Origin
 	status.StoreID, status.ObjectUID = dir.ID, w.UID
 	status.Size = resource.NewQuantity(head.Object.Size, resource.BinarySI)
+	status.HistoryBytes = statusNumber(catalog.HistoryBytes(head))
 	status.Base = v1alpha1.BaseOf(origin.Base, origin.Secret)
 	if git := catalog.RetainedSpec(head.Object).Git; git != nil && !isSameCheckout(*git, *w.Spec.Git) {
 		status.Git = git

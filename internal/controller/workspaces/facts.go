@@ -47,6 +47,12 @@ type facts struct {
 
 	// denial is why the workspace's owner may not start the new rewind or drop in the spec, or nil.
 	denial *access.Problem
+	// promotion is the zero value unless that rewind names a fork.
+	promotion promotion
+	// endedForks are the IDs of the forks that the head lists, although they are gone.
+	endedForks []string
+	// refusedPins are the entries of spec.pins that this reconcile has refused.
+	refusedPins []v1alpha1.PinStatus
 	// dependent describes an object that needs the workspace. isPastTTL is true if one was looked for.
 	dependent string
 	isPastTTL bool
@@ -88,6 +94,13 @@ func (r *reconciler) readFacts(ctx context.Context, w *v1alpha1.Workspace, creat
 	if mayContainRecovered(w, f.head) {
 		recoveredErr := r.readRecovered(ctx, w, &f)
 		f.storeErr = errors.Join(recoveredErr, f.storeErr)
+	}
+	f.endedForks, err = r.EndedForks(ctx, w.Namespace, f.head)
+	f.storeErr = errors.Join(f.storeErr, catalog.StoreProblem("reading the workspace's forks", err))
+	if slices.ContainsFunc(requestsOf(w, &f.head), request.isNewPromotion) {
+		if f.promotion, err = r.readPromotion(ctx, w, f.head); err != nil {
+			return f, err
+		}
 	}
 	f.denial, err = r.readDenial(ctx, w, f.head)
 	return f, err

@@ -47,6 +47,7 @@ var names = grant.NamesFor("")
 func TestController(t *testing.T) {
 	api := startAPI(t)
 	for name, test := range map[string]func(*testing.T, client.WithWatch){
+		"forks":      testForks,
 		"workspaces": testWorkspaces, "history": testHistory, "expiry": testIdleWorkspaces, "retention": testRetention,
 		"snapshots": testSnapshots, "requests": testRequests,
 	} {

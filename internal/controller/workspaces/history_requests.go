@@ -20,6 +20,7 @@ type request struct {
 	// These are from the spec. number is 0 if that contains no request.
 	number, checkpoint int64
 	digest             v1alpha1.Digest
+	fork               string // is set for a promotion
 	isCanceled         bool
 
 	shown  *v1alpha1.RequestResult // in the status
@@ -45,7 +46,7 @@ func requestsOf(w *v1alpha1.Workspace, head *records.Record) []request {
 		w.Status.DropHistory = v1alpha1.RequestResult{Request: number, Reason: reason, Message: catalog.Truncate(message)}
 	}
 	return []request{{
-		number: rewind.Request, checkpoint: rewind.Checkpoint, digest: rewind.Digest, isCanceled: rewind.Cancel,
+		number: rewind.Request, checkpoint: rewind.Checkpoint, digest: rewind.Digest, fork: rewind.Fork, isCanceled: rewind.Cancel,
 		shown: &w.Status.Rewind.RequestResult, stored: &head.Rewind.Result,
 		start: head.RequestRewind, fail: head.FailRewind, show: showRewind,
 		action: audit.RewindWorkspace, abortReason: v1alpha1.ReasonRequestCanceled,
@@ -60,9 +61,16 @@ func requestsOf(w *v1alpha1.Workspace, head *records.Record) []request {
 // isNew reports whether the spec contains a request that neither the record nor the status knows.
 func (q request) isNew() bool { return q.number > max(q.stored.Request, q.shown.Request) }
 
-// begin adds a new request to the record. The request ends at once if its checkpoint does not exist.
-func (q request) begin(now time.Time) (isPending bool) {
-	_ = q.start(q.number, q.checkpoint, catalog.RootOf(q.digest))
+func (q request) isNewPromotion() bool { return q.isNew() && q.fork != "" }
+
+// begin adds a new request to its record, which is head. promoted is the checkpoint of a promotion. The request ends at once
+// if its checkpoint does not exist, or if it would drop a pinned one.
+func (q request) begin(head *records.Record, promoted records.CheckpointRef, now time.Time) (isPending bool) {
+	if q.fork != "" {
+		_ = head.RequestPromotion(q.number, promoted)
+	} else {
+		_ = q.start(q.number, q.checkpoint, catalog.RootOf(q.digest))
+	}
 	if q.stored.Pending {
 		q.stored.RequestedAt = now.UTC()
 	}
@@ -89,7 +97,7 @@ func (q request) auditRecord(w *v1alpha1.Workspace, result v1alpha1.RequestResul
 	entry.Reason = cmp.Or(result.Reason, v1alpha1.ReasonInProgress)
 	if result.Request == q.number && q.checkpoint > 0 {
 		entry.Checkpoint = &q.checkpoint
-		entry.Digest = q.digest
+		entry.Digest, entry.From = q.digest, q.fork
 	}
 	return entry
 }
@@ -124,7 +132,11 @@ func setRewindResult(status *v1alpha1.WorkspaceStatus, rewind records.Rewind) {
 	if !hasEnded(rewind.Result, status.Rewind.RequestResult) {
 		return
 	}
-	success := fmt.Sprintf("the workspace has got the content of the checkpoint %d: a rewind to the checkpoint %d undoes that", rewind.Target, rewind.Previous.Number)
+	source := fmt.Sprint("the checkpoint ", rewind.Target)
+	if rewind.Fork.ID != "" {
+		source = fmt.Sprintf("the fork %.253s", rewind.Fork.Name)
+	}
+	success := fmt.Sprintf("the workspace has got the content of %s: a rewind to the checkpoint %d undoes that", source, rewind.Previous.Number)
 	status.Rewind = v1alpha1.RewindResult{
 		RequestResult: describeResult(rewind.Result, success),
 		Checkpoint:    describeCheckpoint(rewind.Checkpoint),

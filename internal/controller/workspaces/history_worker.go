@@ -96,9 +96,16 @@ func (h historyWorker) readReleased(ctx context.Context, req ctrl.Request) (*v1a
 // historyFunc carries out the pending rewind or drop with a number, and returns the new head.
 type historyFunc func(ctx context.Context, series records.Series, number int64) (records.Record, error)
 
-// run calls work with the memory for the indexes of the workspace's packs.
+// run calls work with the memory for the indexes of the workspace's packs, and of a fork that is being promoted.
 func (h historyWorker) run(ctx context.Context, w *v1alpha1.Workspace, head records.Record, number int64, work historyFunc) error {
-	release, err := h.IndexMemory.Acquire(head)
+	var promoted records.Record
+	if fork := head.Rewind.Fork.ID; head.Rewind.Pending && fork != "" {
+		var err error
+		if promoted, err = h.Series(w.Namespace, fork).Head(ctx); err != nil && !catalog.IsLost(err) { // work reports a lost one
+			return fmt.Errorf("reading the fork: %w", err)
+		}
+	}
+	release, err := h.IndexMemory.Acquire(head, promoted)
 	if err != nil {
 		return err
 	}
@@ -121,6 +128,8 @@ func resultForError(err error, generalReason string, fail func(reason, message s
 		return ctrl.Result{}, err
 	case errors.Is(err, indexmemory.ErrTooLarge):
 		return ctrl.Result{}, fail(v1alpha1.ReasonLimitExceeded, err.Error()+"; or repeat the request while the workspace is mounted")
+	case errors.Is(err, records.ErrNoCheckpoint): // of a fork
+		return ctrl.Result{}, fail(v1alpha1.ReasonCheckpointNotFound, err.Error())
 	case errors.Is(err, pack.ErrDamaged):
 		return ctrl.Result{}, fail(v1alpha1.ReasonDamaged, err.Error())
 	case catalog.IsFull(err):

@@ -27,10 +27,11 @@ type plan struct {
 	warnings     []access.Problem // to emit as Events
 	auditRecords []audit.Record
 
-	// action is the next change. record, discarded and request are its arguments.
+	// action is the next change. record, discarded, newPins and request are its arguments.
 	action    action
 	record    records.Record
 	discarded []string
+	newPins   []v1alpha1.Pin
 	request   grant.SaveRequest
 
 	// The status is complete, and the remaining fields are valid, only if no action is left.
@@ -80,7 +81,8 @@ func (p *planner) steps() []func() {
 	}
 	return []func(){
 		p.copyHead, p.planOwnership, func() { p.block(p.storeErr) }, p.planRecovered,
-		p.setDamaged, p.setSaved, p.setChangesLost, p.setTakeover,
+		p.setDamaged, p.setSaved, p.setChangesLost, p.setDropped, p.setTakeover,
+		p.planUnpins, p.planResize, p.planPins, // in this order, so that each makes room for the next
 		p.planSave, p.planHistory, p.planWriterRequest,
 		p.planLifecycle, p.planPolls, p.conclude,
 	}
@@ -187,26 +189,41 @@ func (p *planner) planWriterRequest() {
 	}
 }
 
-// planLifecycle deals with the deletion, the growth and the expiry of a workspace that is otherwise ready.
+// planResize applies a larger size or another history budget to a workspace that is otherwise ready.
+func (p *planner) planResize() {
+	budget := p.w.Spec.History.BudgetBytes()
+	hasOtherBudget := budget != 0 && budget != p.head.Object.HistoryBudget
+	isDesired := isGrowing(p.w) || hasOtherBudget
+	if isDesired && len(p.blockers) == 0 && p.w.DeletionTimestamp == nil {
+		p.require(resize)
+	}
+}
+
+func isGrowing(w *v1alpha1.Workspace) bool {
+	return w.Spec.Size != nil && w.Spec.Size.Value() > w.Status.Size.Value()
+}
+
+// planLifecycle deals with the deletion and the expiry of a workspace that is otherwise ready.
 func (p *planner) planLifecycle() {
 	w := p.w
 	switch {
 	case len(p.blockers) > 0:
 	case w.DeletionTimestamp != nil:
-		p.block(terminating(w))
-	case w.Spec.Size != nil && w.Spec.Size.Value() > w.Status.Size.Value():
-		p.require(grow)
+		p.block(terminating(w, p.head))
 	default:
 		p.planExpiry()
 	}
 }
 
 // terminating returns the problem of a workspace that is being deleted.
-func terminating(w *v1alpha1.Workspace) error {
-	if w.Status.Writer == "" {
-		return access.Problemf(v1alpha1.ReasonTerminating, "the workspace is being deleted")
+func terminating(w *v1alpha1.Workspace, head records.Record) error {
+	switch forks := head.Forks(); {
+	case w.Status.Writer != "":
+		return access.Problemf(v1alpha1.ReasonTerminating, "the deletion waits for %s to unmount and save the workspace: %s", describeWriter(w), takeoverHint(w))
+	case len(forks) > 0 && v1alpha1.PurgeRequested(w):
+		return access.Problemf(v1alpha1.ReasonTerminating, "the purge waits for the forks %s: delete them, or remove the annotation %s", records.ListForks(forks), v1alpha1.PurgeAnnotation)
 	}
-	return access.Problemf(v1alpha1.ReasonTerminating, "the deletion waits for %s to unmount and save the workspace: %s", describeWriter(w), takeoverHint(w))
+	return access.Problemf(v1alpha1.ReasonTerminating, "the workspace is being deleted")
 }
 
 // planPolls asks for polls if the directory may change without a report.

@@ -9,6 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // idleState describes an unmounted workspace with a TTL. It is the zero value for any other.
@@ -66,6 +67,8 @@ func (p *planner) describeUnfinished() string {
 	switch {
 	case len(w.Status.Recovered) > 0:
 		return "spec.discard does not list its recovered changes"
+	case len(head.Forks()) > 0:
+		return "its forks need it: " + records.ListForks(head.Forks())
 	case isDamaged:
 		return "it is damaged"
 	case head.LacksGit():

@@ -53,7 +53,7 @@ func (p *planner) decideRequests() (next records.Record, started []audit.Record)
 			q.end(q.number, refusal.Reason, refusal.Message)
 			continue
 		}
-		if isPending := q.begin(p.now); isPending {
+		if isPending := q.begin(&next, p.promotion.fork, p.now); isPending {
 			started = append(started, q.auditRecord(p.w, v1alpha1.RequestResult{Request: q.number}))
 		}
 	}
@@ -75,6 +75,10 @@ func (p *planner) refusalOf(q request) *access.Problem {
 		return &access.Problem{Reason: v1alpha1.ReasonTerminating, Message: "the workspace is being deleted"}
 	case catalog.TakeoverAllowed(p.w):
 		return &access.Problem{Reason: q.abortReason, Message: describeLostWriter(p.w)}
+	case q.action == audit.DropHistory && len(p.newPins) > 0:
+		return &access.Problem{Reason: q.abortReason, Message: "an entry of spec.pins is not recorded yet: see the condition Ready"}
+	case q.fork != "" && p.denial == nil:
+		return p.promotion.refusal
 	}
 	return p.denial
 }

@@ -47,11 +47,15 @@ func (p *planner) copyHead() {
 	status.Adopted = head.Object.Adopted
 
 	setSize(p.w, head)
+	status.HistoryBytes = statusNumber(catalog.HistoryBytes(head))
+	if parent := head.Object.Parent; parent.Name != "" && parent.Checkpoint > 0 {
+		status.Parent = v1alpha1.Parent{Name: catalog.Truncate(parent.Name), Checkpoint: statusNumber(parent.Checkpoint), DiskBytes: statusNumber(parent.DiskBytes)}
+	}
 	setGitBase(status, head, p.gitCheckoutSize)
 	if head.Snapshot.Exists() { // without the Git base, which the snapshot's size includes
 		status.Snapshot.Bytes = pack.TotalSize(head.Snapshot.Packs)
 	}
-	if p.w.Spec.Image != nil {
+	if status.Base != nil && status.Base.Image != nil {
 		status.ImageDigest = grant.ImageDigest(head.Base.Source)
 	}
 	setCheckpoints(status, head)
@@ -61,10 +65,14 @@ func (p *planner) copyHead() {
 	}
 }
 
-// shownNumber returns a head's number for status.record. That is 0 until a node has opened the workspace, which is how
+// wasUsed reports whether a workspace may contain a user's work. One that no node has opened can, because its first
+// checkpoint can be forked, and that fork promoted.
+func wasUsed(head records.Record) bool { return head.WasOpened() || head.Newest().Exists() }
+
+// shownNumber returns a head's number for status.record. That is 0 until the workspace was used, which is how
 // [v1alpha1.Workspace.Opened] detects that.
 func shownNumber(head records.Record) int64 {
-	if !head.WasOpened() {
+	if !wasUsed(head) {
 		return 0
 	}
 	return head.Number
@@ -102,7 +110,7 @@ func setGitBase(status *v1alpha1.WorkspaceStatus, head records.Record, checkoutS
 	}
 	// The policy is checked against this URL, so it must be the one that has served the files, and not that of the spec.
 	status.Base = v1alpha1.BaseOf(head.Base, status.Base.Git.SecretName)
-	status.Base.Stored = head.Git.Exists()
+	status.Base.Stored = !head.LacksGit()
 }
 
 func setCheckpoints(status *v1alpha1.WorkspaceStatus, head records.Record) {
@@ -124,6 +132,22 @@ func setCheckpoints(status *v1alpha1.WorkspaceStatus, head records.Record) {
 	status.SavedAt = savedAt
 }
 
+// setDropped reports the checkpoints that have not fitted the history's budget.
+func (p *planner) setDropped() {
+	status, dropped := &p.w.Status, p.head.Dropped
+	count := statusNumber(dropped.Count)
+	if count == 0 || dropped.Time.IsZero() {
+		status.DroppedCheckpoints = v1alpha1.DroppedCheckpoints{}
+		return
+	}
+	if added := count - status.DroppedCheckpoints.Count; added > 0 {
+		p.warn(v1alpha1.EventCheckpointsDropped, fmt.Sprintf(
+			"the history has exceeded its budget of %s, so checkpoints were dropped (%d, of which the newest is number %d): raise spec.history.budget, or pin those that must stay",
+			grant.FormatSize(budgetOf(p.head)), added, dropped.Newest))
+	}
+	status.DroppedCheckpoints = v1alpha1.DroppedCheckpoints{Count: count, LastDroppedAt: *catalog.OptionalTime(dropped.Time)}
+}
+
 // describeCheckpoint returns the zero value if c is none.
 func describeCheckpoint(c records.Checkpoint) v1alpha1.Checkpoint {
 	if !c.Exists() || c.Number < 1 || c.SavedAt.IsZero() {
@@ -134,7 +158,7 @@ func describeCheckpoint(c records.Checkpoint) v1alpha1.Checkpoint {
 	}
 	return v1alpha1.Checkpoint{
 		Number: statusNumber(c.Number), Digest: c.Root.String(), SavedAt: metav1.NewTime(c.SavedAt).Rfc3339Copy(),
-		Note: c.Note, AddedBytes: statusNumber(c.Added), RewoundTo: statusNumber(c.RewoundTo),
+		Note: c.Note, AddedBytes: statusNumber(c.Added), RewoundTo: statusNumber(c.RewoundTo), PromotedFrom: catalog.Truncate(c.PromotedFrom),
 	}
 }
 

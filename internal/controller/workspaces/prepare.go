@@ -46,11 +46,12 @@ func (r *reconciler) ensurePrepared(ctx context.Context, w *v1alpha1.Workspace) 
 	case w.Prepared():
 		return head, nil
 	case w.DeletionTimestamp != nil:
-		return head, terminating(w)
+		return head, terminating(w, head)
 	}
 	prepared := w.DeepCopy()
 	if head, err = r.prepare(ctx, prepared); err != nil {
-		return head, err
+		expiryErr := r.expireUnprepared(ctx, w)
+		return head, errors.Join(err, expiryErr)
 	}
 	w.Status = prepared.Status
 	if hasSaveRequest(w) && w.Spec.SaveNote != "" { // the note describes an earlier state than any adopted data
@@ -59,9 +60,19 @@ func (r *reconciler) ensurePrepared(ctx context.Context, w *v1alpha1.Workspace) 
 	return head, nil
 }
 
-// setBaseFromSpec sets status.base, unless that comes from a snapshot.
+// expireUnprepared deletes a temporary workspace that has not become ready within its idle TTL, or a day if that is longer.
+// Nothing else would if its creator has crashed.
+func (r *reconciler) expireUnprepared(ctx context.Context, w *v1alpha1.Workspace) error {
+	isOld := r.Clock.Since(w.CreationTimestamp.Time) > max(w.Spec.IdleTTL(), v1alpha1.TemporaryIdleTTL)
+	if !w.Spec.IsTemporary() || !isOld {
+		return nil
+	}
+	return r.deleteVersion(ctx, w)
+}
+
+// setBaseFromSpec sets status.base, unless that comes from a snapshot or a parent.
 func setBaseFromSpec(w *v1alpha1.Workspace) {
-	if w.Spec.Snapshot == nil {
+	if !w.Spec.InheritsBase() {
 		w.Status.Base = v1alpha1.BaseOf(v1alpha1.Mount{}.Resume(w).Base(), "")
 	}
 }
@@ -80,7 +91,7 @@ func (r *reconciler) abandon(ctx context.Context, w *v1alpha1.Workspace) (bool, 
 		return !w.Prepared(), nil
 	}
 	own := all[i]
-	if own.State == catalog.Unreadable || own.Head.WasOpened() || own.Head.Object.Adopted {
+	if own.State == catalog.Unreadable || wasUsed(own.Head) || own.Head.Object.Adopted {
 		return false, nil
 	}
 	err = r.retention.Purge(ctx, own)
@@ -124,10 +135,11 @@ func (r *reconciler) authorize(ctx context.Context, w *v1alpha1.Workspace) (allo
 	return allowed, err
 }
 
-// checkSize returns the size that the policy allows for the base and the size in a workspace's status.
-func (p permission) checkSize(w *v1alpha1.Workspace) (*resource.Quantity, error) {
-	decision, refusal := policy.CheckCopy(p.policy, w.Spec.Access, w, w.Status.Size.Value())
-	return resource.NewQuantity(decision.Size, resource.BinarySI), access.Refused(refusal)
+// decide returns the size and the history's budget that the policy allows for the base and the size in a workspace's status.
+// budget is in bytes, or 0 for the default.
+func (p permission) decide(w *v1alpha1.Workspace, budget int64) (policy.Decision, error) {
+	decision, refusal := policy.CheckCopy(p.policy, w.Spec.Access, w, w.Status.Size.Value(), budget)
+	return decision, access.Refused(refusal)
 }
 
 // prepare gives a workspace its retained data or else a new directory, and returns the head. After an error, w.Status is
@@ -159,7 +171,13 @@ func (r *reconciler) prepare(ctx context.Context, w *v1alpha1.Workspace) (record
 	if err := checkExpectsNoData(w); err != nil {
 		return records.Record{}, err
 	}
-	return r.create(ctx, w, own, allowed)
+	switch {
+	case w.Spec.Fork != nil:
+		return r.createFork(ctx, w, own, allowed)
+	case w.Spec.Snapshot != nil:
+		return r.createFromSnapshot(ctx, w, own, allowed)
+	}
+	return r.create(ctx, w, own, w.Spec.Size, allowed)
 }
 
 // isOfPredecessor reports whether a directory's object had the name and the owner of w.
@@ -176,7 +194,7 @@ func findRetained(w *v1alpha1.Workspace, all []catalog.Directory, namespace cata
 			return dir, true
 		case dir.State == catalog.Filled && dir.BelongsTo(w): // the status was not written, or is from a backup
 			return dir, true
-		case dir.State == catalog.Filled && isOfPredecessor(w, dir):
+		case dir.State == catalog.Filled && isOfPredecessor(w, dir) && !dir.IsDiscarded():
 			filled = append(filled, dir)
 		}
 	}
@@ -210,40 +228,26 @@ func checkExpectsNoData(w *v1alpha1.Workspace) error {
 		"the annotation %s shows that this Workspace has had data, but the store has none with this name and owner: restore the store, or remove the annotation to start from the base", v1alpha1.StoreIDAnnotation)
 }
 
-// create charges and creates the directory of a workspace that starts from its base, and returns the head.
-func (r *reconciler) create(ctx context.Context, w *v1alpha1.Workspace, dir catalog.Directory, allowed permission) (head records.Record, err error) {
-	base := &v1alpha1.MountSnapshot{}
-	if w.Spec.Snapshot != nil {
-		if base, err = r.getBaseSnapshot(ctx, w); err != nil {
-			return head, err
-		}
-		setBaseSnapshot(w, base)
-	}
-	w.Status.StoreID, w.Status.ObjectUID = dir.ID, w.UID
-	// A size of zero asks for the policy's default.
-	w.Status.Size = cmp.Or(w.Spec.Size, base.Status.CopySize, &resource.Quantity{})
-	size, err := allowed.checkSize(w)
+// create creates the directory of a workspace whose status shows its base, and returns the head. size is nil for the default.
+func (r *reconciler) create(ctx context.Context, w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Quantity, allowed permission) (records.Record, error) {
+	first, err := firstRecord(w, dir, size, allowed)
 	if err != nil {
-		return head, err
+		return records.Record{}, err
 	}
-	w.Status.Size = cmp.Or(w.Spec.Size, size)
-	first := firstRecord(w, allowed.namespace)
-	if !w.Status.Base.IsStored() { // the size of a snapshot includes its stored Git base
-		w.Status.BaseBytes = catalog.GitBaseBytes(first, r.GitCheckoutSize)
-	}
-	if _, err := r.Reserve(ctx, w, allowed.namespace); err != nil {
-		return head, err
-	}
-	r.Audit(catalog.AuditRecord(audit.PrepareWorkspace, w))
-	head, err = r.Create(ctx, dir, first)
-	if err != nil || w.Spec.Snapshot == nil {
-		return head, err
-	}
-	return r.linkSnapshot(ctx, base, w)
+	return r.createDirectory(ctx, w, dir, first, allowed)
 }
 
-// firstRecord returns the record that creates the directory of a workspace whose status shows its base and its size.
-func firstRecord(w *v1alpha1.Workspace, namespace catalog.NamespaceIdentity) records.Record {
+// firstRecord checks the policy, sets the directory and the size in the status, and returns the record that creates the
+// directory. The status must show the base. size is nil for the policy's default.
+func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Quantity, allowed permission) (records.Record, error) {
+	w.Status.StoreID, w.Status.ObjectUID = dir.ID, w.UID
+	w.Status.Size = cmp.Or(size, &resource.Quantity{})
+	decision, err := allowed.decide(w, w.Spec.History.BudgetBytes())
+	if err != nil {
+		return records.Record{}, err
+	}
+	w.Status.Size = cmp.Or(size, resource.NewQuantity(decision.Size, resource.BinarySI))
+
 	entry := v1alpha1.Mount{}.Resume(w)
 	origin := records.Origin{
 		Base: entry.Base(), Branch: entry.Branch, Revision: w.Spec.Revision, Secret: entry.Secret,
@@ -252,8 +256,38 @@ func firstRecord(w *v1alpha1.Workspace, namespace catalog.NamespaceIdentity) rec
 	if base := w.Status.Base; w.Spec.Snapshot != nil && base.Git != nil {
 		origin.Secret = base.Git.SecretName // the entry may name the Secret of spec.snapshot
 	}
-	object := catalog.WithIdentity(records.Object{Size: entry.Size, Origin: origin}, w, namespace)
-	return withSettings(records.Record{Object: object}, w)
+	object := records.Object{Size: entry.Size, HistoryBudget: decision.HistoryBudget, Temporary: w.Spec.IsTemporary(), Origin: origin}
+	return withSettings(records.Record{Object: catalog.WithIdentity(object, w, allowed.namespace)}, w), nil
+}
+
+// createDirectory charges a new workspace, commits its first record, and returns the head.
+func (r *reconciler) createDirectory(ctx context.Context, w *v1alpha1.Workspace, dir catalog.Directory, first records.Record, allowed permission) (records.Record, error) {
+	w.Status.HistoryBytes = catalog.HistoryBytes(first)
+	if !w.Status.Base.IsStored() { // the size of a snapshot includes its stored Git base
+		w.Status.BaseBytes = catalog.GitBaseBytes(first, r.GitCheckoutSize)
+	}
+	if _, err := r.Reserve(ctx, w, allowed.namespace); err != nil {
+		return records.Record{}, err
+	}
+	entry := catalog.AuditRecord(audit.PrepareWorkspace, w)
+	if origin := w.Spec.Fork; origin != nil {
+		entry.From, entry.Checkpoint = origin.Workspace, &origin.Checkpoint
+	}
+	r.Audit(entry)
+	return r.Create(ctx, dir, first)
+}
+
+// createFromSnapshot creates the directory of a workspace with its base snapshot, and returns the head.
+func (r *reconciler) createFromSnapshot(ctx context.Context, w *v1alpha1.Workspace, dir catalog.Directory, allowed permission) (records.Record, error) {
+	base, err := r.getBaseSnapshot(ctx, w)
+	if err != nil {
+		return records.Record{}, err
+	}
+	setBaseSnapshot(w, base)
+	if _, err := r.create(ctx, w, dir, cmp.Or(w.Spec.Size, base.Status.CopySize), allowed); err != nil {
+		return records.Record{}, err
+	}
+	return r.linkSnapshot(ctx, base, w)
 }
 
 // getBaseSnapshot returns the snapshot that a workspace starts from, or a problem unless that is stored.
@@ -267,9 +301,9 @@ func (r *reconciler) getBaseSnapshot(ctx context.Context, w *v1alpha1.Workspace)
 }
 
 func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
-	var fork policy.Request
-	fork.StartFrom(w.Spec.Access, base)
-	isOfAnotherUser := fork.Snapshot != ""
+	var request policy.Request
+	request.StartFrom(w.Spec.Access, base)
+	isOfAnotherUser := request.Snapshot != ""
 	w.Status.Base = base.Status.Base
 	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ContentRef(), Bytes: base.StoredBytes(), DiskBytes: base.Status.DiskBytes, Shared: isOfAnotherUser}
 }

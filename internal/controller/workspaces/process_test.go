@@ -9,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/runtime"
 	toolscache "k8s.io/client-go/tools/cache"
+	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
 
@@ -63,6 +64,7 @@ func (f *fixture) newProcess() *process {
 			p.requested = append(p.requested, id)
 		}
 	}
+	p.RequestWorkspace = func(ctrl.Request) {} // the tests decide when
 	p.orphans = &retention.Reconciler{Catalog: p.Catalog, Retention: retentionTime}
 	p.snapshots = &snapshots.Reconciler{Catalog: p.Catalog, Retention: p.orphans}
 	return p

@@ -139,7 +139,11 @@ func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v
 		return nil
 	}
 	if isDeleted {
-		if err := r.retention.PurgeIfRequested(ctx, w); err != nil {
+		err := r.retention.PurgeIfRequested(ctx, w)
+		if errors.Is(err, retention.ErrHasForks) { // the status names them, and the end of each causes a reconcile
+			return nil
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -64,6 +64,7 @@ func SetupWithManager(mgr ctrl.Manager, c *catalog.Catalog, cfg Config) (err err
 
 	q := c.NewQueue("workspaces", records.KindWorkspace)
 	r.scheduleExpiry = q.AddSoon
+	c.RequestWorkspace = q.Add
 	b := q.Builder(mgr, workers.Count)
 	c.Watch(b, q, records.KindWorkspace)
 	c.Pods.Watch(b, q.Handler(r.workspacesOfPod))

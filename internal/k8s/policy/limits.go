@@ -39,7 +39,8 @@ func (a Amounts) with(t v1alpha1.Totals) Amounts {
 func Limits(p *v1alpha1.MountPolicy, a v1alpha1.Access) Amounts {
 	limits := Amounts{Unlimited, Unlimited, Unlimited, Unlimited}
 	if a.Author != nil {
-		limits = Amounts{Objects: 100, NodeDisk: 32 << 30, Holders: 8, Stored: 96 << 30}
+		// This admits 20 workspaces of the default size, of which five are mounted, and ten mounted forks of full ones.
+		limits = Amounts{Objects: 100, NodeDisk: 160 << 30, Holders: 8, Stored: 1 << 40}
 	}
 	if p == nil || p.Spec.Limits == nil || a.UserName() == "" {
 		return limits

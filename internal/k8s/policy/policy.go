@@ -25,6 +25,8 @@ type Request struct {
 	grant.Mount
 	// SizeOmitted means that Size is only the default, which a rule's maxSize may lower.
 	SizeOmitted bool
+	// HistoryBudget is the one that a workspace asks for, in bytes, or 0.
+	HistoryBudget int64
 	// Role is the bucket role, or "".
 	Role string
 	// Snapshot and Workspace name what the mount starts from, unless it is the user's own. See [Request.StartFrom].
@@ -42,6 +44,8 @@ type Request struct {
 type Decision struct {
 	// Size is the size to grant, in bytes, or 0 unless the mount is a writable copy.
 	Size int64
+	// HistoryBudget is that of a workspace in bytes, or 0 if the request names none and the rule allows the default.
+	HistoryBudget int64
 	// OwnedSecretOnly means that a bridge's Secret must not be copied for the Pod. It can then be used only if the
 	// Pod owns it, and never reveals its content.
 	OwnedSecretOnly bool
@@ -81,7 +85,7 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 		case forbidden != "":
 			reason = cmp.Or(reason, explain(forbidden, i, needed))
 		case r.Secret == "" || matchName(rule.Secrets, vars, r.Secret):
-			return Decision{Size: min(r.Size, rule.MaxSize)}, nil
+			return decide(rule, r), nil
 		case r.Kind == grant.KindBridge:
 			allowsOwnedSecret = true // A later rule may still allow the Secret itself.
 		default:
@@ -102,6 +106,19 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 		Key: r.Target, Code: grant.CodePolicyDenied,
 		Message: fmt.Sprintf("the MountPolicy %s does not allow %s%s", p.Name, subject, reason) + Hint,
 	}
+}
+
+// decide lowers the defaults of a request to what its rule allows.
+func decide(rule v1alpha1.FlatRule, r Request) Decision {
+	decision := Decision{Size: min(r.Size, rule.MaxSize), HistoryBudget: r.HistoryBudget}
+	if limit := maxHistoryBudget(rule); grant.HistoryBudget(decision.Size, r.HistoryBudget) > limit {
+		decision.HistoryBudget = limit
+	}
+	return decision
+}
+
+func maxHistoryBudget(rule v1alpha1.FlatRule) int64 {
+	return grant.HistoryBudget(rule.MaxSize, rule.MaxHistoryBudget)
 }
 
 // explain returns the end of a denial by the rule with this index.
@@ -149,6 +166,8 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 		return "as a writable copy", "a copyOnWrite.maxSize above 0"
 	case r.Size > rule.MaxSize && !r.SizeOmitted:
 		return "with a size above " + grant.FormatSize(rule.MaxSize), "a larger copyOnWrite.maxSize"
+	case r.HistoryBudget > maxHistoryBudget(rule):
+		return "with a history budget above " + grant.FormatSize(maxHistoryBudget(rule)), "a larger copyOnWrite.maxHistoryBudget"
 	case r.AllowExec && !rule.AllowExec:
 		return "unless allowExec is false", "allowExec: true"
 	case !listed(rule.Owners, r.Owner):

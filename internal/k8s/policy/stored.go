@@ -51,12 +51,13 @@ func isSameOwner(a, owner v1alpha1.Access) bool {
 // CheckUse returns a refusal unless the policy allows a to read stored, a ready MountSnapshot or a prepared Workspace:
 // it must allow the smallest copy of it, with any Secret. It checks neither the namespace nor the author's rights.
 func CheckUse(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any) *grant.Refusal {
-	_, refusal := CheckCopy(p, a, stored, grant.MinSize)
+	_, refusal := CheckCopy(p, a, stored, grant.MinSize, 0)
 	return refusal
 }
 
-// CheckCopy is CheckUse for a size in bytes, or 0 for the default.
-func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size int64) (Decision, *grant.Refusal) {
+// CheckCopy decides whether the policy allows a to make a copy of stored with a size and a history budget. Both are in
+// bytes, or 0 for the default.
+func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size, historyBudget int64) (Decision, *grant.Refusal) {
 	m := v1alpha1.Mount{Target: "any", AllowExec: new(false), Snapshot: &v1alpha1.SnapshotSource{}}
 	vars := VariablesOf(a, "", nil)
 	var entry grant.Mount
@@ -81,6 +82,7 @@ func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size int6
 	if refusal != nil {
 		return Decision{}, refusal
 	}
+	r.HistoryBudget = historyBudget
 	r.AnySecret = needsSecret
 	r.StartFrom(a, stored)
 	return Check(p, vars, r)

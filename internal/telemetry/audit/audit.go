@@ -72,6 +72,8 @@ type Record struct {
 	// Checkpoint is the number of the checkpoint concerned, and Since that of the one it is compared with. Each is nil
 	// if there is none, and 0 for what the workspace has started from.
 	Checkpoint, Since *int64
+	// From is the workspace that Checkpoint belongs to, if that is another one: the origin of a fork, or a promoted fork.
+	From string
 	// Reason is one of v1alpha1's, in the lines of the controllers.
 	Reason string
 	// Request is the number of a rewind or a drop of history.
@@ -90,6 +92,7 @@ func Log(log *slog.Logger, r Record) {
 	optional := []struct{ key, value string }{
 		{"snapshot", r.Mount.Snapshot},
 		{"workspace", r.Mount.Workspace},
+		{"from", r.From},
 		{"user_id", r.Mount.User},
 		{"copy", r.Copy},
 		{"content", r.Content},

@@ -1553,7 +1553,7 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --root=/store
-            - --namespace-stored=1536Gi
+            - --namespace-stored=16Ti
             - --git-checkout-size=2Gi
             - --retention=168h
             - --check-interval=168h

@@ -412,7 +412,7 @@ spec:
 #              - --annotation-prefix=runtime-pools.datalayer.io
 # -            - --root=/store
 # +            - --store-socket=/run/node-mounts-store/store.sock
-#              - --namespace-stored=1536Gi
+#              - --namespace-stored=16Ti
 #              - --git-checkout-size=2Gi
 #              - --retention=168h
 # ...
