@@ -126,7 +126,7 @@ func (w *storeReadsWorld) countPrune() {
 	writer.Series.Session = &records.Session{}
 	before, err := writer.Series.Update(w.b.Context(), func(r *records.Record) error {
 		r.Open(records.Writer{ID: writer.ID}, r.Writer.ID)
-		r.Pruned = records.Totals{Packs: -1000}
+		r.Pruned.Totals = records.Totals{Packs: -1000}
 		return nil
 	})
 	must(w.b, err)

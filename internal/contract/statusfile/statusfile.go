@@ -46,7 +46,8 @@ type Status struct {
 
 // Rewind describes a rewind of a workspace.
 type Rewind struct {
-	// Checkpoint is the number of the checkpoint that it has added, which differs for each rewind. To is that of its target.
+	// Checkpoint is the number of the checkpoint that it has added, which differs for each rewind. To is that of its target,
+	// or the same number after the promotion of a fork.
 	Checkpoint int64 `json:"checkpoint"`
 	To         int64 `json:"to"`
 }

@@ -428,7 +428,7 @@ func writerRewinds(f *workspaces) {
 
 	f.rewind(w, older)
 	f.expectPending(w)
-	_, err = writer.Rewind(f.Context(), 2)
+	_, err = writer.Rewind(f.Context(), 2, records.Checkpoint{})
 	f.must(err)
 	expectOnlyAfterRemount(completed)
 

@@ -33,7 +33,7 @@ func (w *workspace) rewind(target int64) int64 {
 	w.t.Helper()
 	request := w.head().Rewind.Request + 1
 	w.update(func(r *records.Record) { check(w.t, r.RequestRewind(request, target, pack.Digest{})) })
-	head, err := w.writer.Rewind(w.t.Context(), request)
+	head, err := w.writer.Rewind(w.t.Context(), request, records.Checkpoint{})
 	check(w.t, err)
 	return head.Rewind.Checkpoint.Number
 }

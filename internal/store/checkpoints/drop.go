@@ -10,7 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// ErrRewindPending means that a drop must wait, because it would take the target of a pending rewind.
+// ErrRewindPending means that a drop must wait, because it would take the target of a pending rewind, or the packs
+// of a pending promotion.
 var ErrRewindPending = errors.New("a rewind to one of the checkpoints is pending")
 
 // DropHistory carries out the pending drop with this request number, and returns the head, whose Drop has the result.
@@ -95,7 +96,7 @@ func (d *dropping) checkRequest(r records.Record) error {
 	switch {
 	case !r.Drop.IsPending(d.request):
 		return records.ErrUnchanged
-	case r.Rewind.Pending && r.Rewind.Target < r.Drop.Before:
+	case r.Rewind.Pending && (r.Rewind.IsPromotion() || r.Rewind.Target < r.Drop.Before):
 		return ErrRewindPending
 	}
 	return nil

@@ -163,7 +163,7 @@ func TestADropWaitsForARewindToACheckpointThatItWouldTake(t *testing.T) {
 	if err := dropAsWriter(w, request); !errors.Is(err, checkpoints.ErrRewindPending) {
 		t.Fatalf("the drop returned %v", err)
 	}
-	_, err := w.writer.Rewind(t.Context(), rewind)
+	_, err := w.writer.Rewind(t.Context(), rewind, records.Checkpoint{})
 	check(t, err)
 	check(t, dropAsWriter(w, request))
 	w.wantIntact()

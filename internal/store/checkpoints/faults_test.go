@@ -189,7 +189,7 @@ func (m *model) requestSomething() {
 func (m *model) carryOutRequests(w *workspace) {
 	before, target := m.head(), m.target
 	if before.Rewind.Pending {
-		head, err := w.writer.Rewind(m.t.Context(), before.Rewind.Request)
+		head, err := w.writer.Rewind(m.t.Context(), before.Rewind.Request, target)
 		m.wantInjected(err)
 		if err == nil && head.Rewind.HasSucceeded() {
 			_, err := head.Find(before.Newest().Number, before.Newest().Root)

@@ -80,7 +80,7 @@ func TestReads(t *testing.T) {
 	})
 	run("a prune reads the listings and the packs that it rewrites", func(t *testing.T, w *workspace, meter *storagetest.PackMeter) {
 		w.update(func(r *records.Record) error {
-			r.Pruned = records.Totals{}
+			r.Pruned = records.Pruned{}
 			return nil
 		})
 		check(t, w.tryPrune())

@@ -19,7 +19,11 @@ func Verify(ctx context.Context, ref Ref) error {
 		return err
 	}
 	defer opened.Close()
-	readErr := readAll(ctx, opened.Changes, ref.Series)
+	var buffer []byte
+	readErr := forEachChunk(ctx, opened.Changes, ref.Series.Tables, func(d pack.Digest) (err error) {
+		buffer, err = opened.Changes.Chunks.Get(ctx, d, buffer)
+		return err
+	})
 	if !errors.Is(readErr, pack.ErrDamaged) {
 		return readErr
 	}
@@ -36,30 +40,34 @@ func Verify(ctx context.Context, ref Ref) error {
 	return &DamageError{Object: opened.Head.Object, Files: files}
 }
 
-// readAll reads each chunk of a tree in a series.
-func readAll(ctx context.Context, tree layer.Tree, series records.Series) error {
-	seen := table.NewMap[pack.Digest, struct{}](series.Tables)
-	var buffer []byte
-	var readErr error
+// forEachChunk calls use once for each chunk of a tree, until that fails.
+func forEachChunk(ctx context.Context, tree layer.Tree, tables table.Space, use func(pack.Digest) error) error {
+	seen := table.NewMap[pack.Digest, struct{}](tables)
+	var useErr error
 	err := layer.Walk(ctx, tree, func(d pack.Digest) (isNew bool) {
-		if readErr != nil || seen.Has(d) {
+		if useErr != nil || seen.Has(d) {
 			return false
 		}
 		seen.Set(d, struct{}{})
-		buffer, readErr = tree.Chunks.Get(ctx, d, buffer)
-		return readErr == nil
+		useErr = use(d)
+		return useErr == nil
 	})
-	if readErr != nil {
-		return readErr
+	if useErr != nil {
+		return useErr
 	}
 	return err
 }
 
 // Rewind commits the pending rewind with this request number, and returns the head. The writer has saved its copy, and
-// has found the target intact. The head's Rewind has the result: the request may have ended otherwise, and then nothing
-// has changed. Errors: those of [Writer.Update].
-func (w Writer) Rewind(ctx context.Context, request int64) (records.Record, error) {
-	head, err := w.Update(ctx, func(r *records.Record) error { return r.CompleteRewind(request) })
+// has found the target intact. Only a promotion needs prepared, the result of [Writer.PrepareRewind]. The head's Rewind has
+// the result: the request may have ended otherwise, and then nothing has changed. Errors: those of [Writer.Update].
+func (w Writer) Rewind(ctx context.Context, request int64, prepared records.Checkpoint) (records.Record, error) {
+	head, err := w.Update(ctx, func(r *records.Record) error {
+		if r.Rewind.IsPromotion() {
+			return r.CompletePromotion(request, prepared)
+		}
+		return r.CompleteRewind(request)
+	})
 	if err != nil || !head.Damage.Exists() {
 		return head, err
 	}
@@ -68,7 +76,7 @@ func (w Writer) Rewind(ctx context.Context, request int64) (records.Record, erro
 
 // Rewind carries out the pending rewind of an unmounted workspace: it reads the whole target to rule out damage, and then
 // commits. After an error, the request is still pending, unless its commit has taken effect all the same. Errors:
-// ErrOpen, *DamageError, and those of records.Series.Update.
+// ErrOpen, *DamageError, those of records.Series.Update, and for a promotion those of [Writer.PrepareRewind].
 func Rewind(ctx context.Context, series records.Series, request int64) (records.Record, error) {
 	head, err := liveHead(ctx, series)
 	switch {
@@ -76,6 +84,8 @@ func Rewind(ctx context.Context, series records.Series, request int64) (records.
 		return head, err
 	case head.IsOpen():
 		return records.Record{}, ErrOpen
+	case head.Rewind.IsPromotion():
+		return promoteReleased(ctx, series, head)
 	}
 	if err := Verify(ctx, Ref{Series: series, Number: head.Rewind.Target, Head: &head}); err != nil {
 		return records.Record{}, err

@@ -62,7 +62,7 @@ func (w *workspace) rewind(present tree, to records.Checkpoint) records.Rewind {
 	w.save(present)
 	check(w.t, w.tryPrune())
 	check(w.t, checkpoints.Verify(w.t.Context(), checkpoints.Ref{Series: w.series, Number: to.Number}))
-	head, err := w.writer.Rewind(w.t.Context(), request)
+	head, err := w.writer.Rewind(w.t.Context(), request, to)
 	check(w.t, err)
 	if !head.Rewind.HasSucceeded() || head.Newest().Root != to.Root || head.Rewind.Previous.Root != present.Root {
 		w.t.Fatalf("the rewind to %v has led to %+v", to, head)

@@ -78,7 +78,7 @@ func (w Writer) FencePendingCommits(ctx context.Context, head records.Record) (r
 func (w Writer) retryFrom(
 	ctx context.Context, head records.Record, step func(context.Context, records.Record) (records.Record, error),
 ) (records.Record, error) {
-	for range records.MaxCommitAttempts {
+	for range records.MaxAttempts {
 		if err := w.checkLock(head); err != nil {
 			return records.Record{}, err
 		}

@@ -23,7 +23,7 @@ func (f File) Equal(other File) bool { return bytes.Equal(f.body, other.body) }
 // HighestFile returns the record with the highest number. Unlike Head, it does not look at the packs. Errors:
 // fs.ErrNotExist if there is none, ErrDamaged, ErrNewer.
 func (s Series) HighestFile(ctx context.Context) (File, error) {
-	for range maxAttempts {
+	for range MaxAttempts {
 		_, highest, err := s.listRecords(ctx)
 		if err != nil {
 			return File{}, err

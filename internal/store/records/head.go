@@ -23,7 +23,7 @@ func (l Listing) Exists() bool { return l.Usage.HeadBytes > 0 }
 // Head returns the newest record, which may be a tombstone. It may be outdated, which Commit detects. It usually takes one
 // listing, and one read unless the session has that record. Errors: fs.ErrNotExist if there is none, ErrDamaged, ErrNewer.
 func (s Series) Head(ctx context.Context) (head Record, err error) {
-	for range maxAttempts {
+	for range MaxAttempts {
 		head, err = s.tryHead(ctx)
 		if !errors.Is(err, ErrConflict) {
 			break

@@ -72,6 +72,9 @@ type Rewind struct {
 	Previous   Checkpoint `json:"previous,omitzero"`
 }
 
+// IsPromotion reports whether the content comes from a fork.
+func (r Rewind) IsPromotion() bool { return r.Fork.ID != "" }
+
 // IsRewindTarget reports whether c is the target of a pending rewind. That is never dropped.
 func (r Record) IsRewindTarget(c Checkpoint) bool {
 	return r.Rewind.Pending && r.Rewind.Target == c.Number
@@ -122,6 +125,27 @@ func (r *Record) CompleteRewind(request int64) error {
 	if err != nil {
 		return r.FailRewind(request, ReasonNotFound, err.Error())
 	}
+	rewound := target.SameContent()
+	rewound.RewoundTo = target.Number
+	r.endRewindWith(rewound)
+	return nil
+}
+
+// CompletePromotion ends a pending promotion, and adds a checkpoint with this content, whose chunks the packs must contain.
+// The newest checkpoint must have the workspace's present state.
+func (r *Record) CompletePromotion(request int64, content Checkpoint) error {
+	if !r.Rewind.IsPending(request) {
+		return ErrUnchanged
+	}
+	promoted := content.SameContent()
+	promoted.Added = content.Added
+	promoted.PromotedFrom = r.Rewind.Fork.Name
+	r.endRewindWith(promoted)
+	return nil
+}
+
+// endRewindWith adds the checkpoint of a successful rewind, and keeps the one before it for an undo.
+func (r *Record) endRewindWith(added Checkpoint) {
 	previous := r.Newest()
 	r.Checkpoints = slices.Clone(r.Checkpoints)
 	for i := range r.Checkpoints {
@@ -129,12 +153,9 @@ func (r *Record) CompleteRewind(request int64) error {
 	}
 	r.Checkpoints[len(r.Checkpoints)-1].UndoSaves = undoSaves + 1 // the rewind's own checkpoint is no save
 	r.Rewind.Pending = false
-	rewound := target.SameContent()
-	rewound.RewoundTo = target.Number
-	r.AddCheckpoint(rewound)
+	r.AddCheckpoint(added)
 	r.Rewind.Checkpoint = r.Newest()
 	r.Rewind.Previous = previous
-	return nil
 }
 
 // Drop is the last request to drop history.

@@ -45,14 +45,11 @@ const (
 	packsDir     = "packs"
 	incomingDir  = "incoming"
 	recoveredDir = "recovered"
-
-	// maxAttempts limits how often a read starts again because of another's commit.
-	maxAttempts = 16
 )
 
-// MaxCommitAttempts limits how often a commit is repeated because another has come first. The controller can commit once
+// MaxAttempts limits how often a read or a commit is repeated because of another's commit. The controller can commit once
 // for each fork that is created or deleted, and a slower writer loses against every commit of such a burst.
-const MaxCommitAttempts = 2*MaxForks + maxAttempts
+const MaxAttempts = 2 * MaxForks
 
 // Series is the records of one directory, or those of a writer's recovered changes.
 type Series struct {
@@ -134,7 +131,7 @@ func (s Series) NewestReadable(ctx context.Context) (Record, error) {
 // already include this change. If change returns ErrUnchanged, Update returns the head. After any other error, the
 // record may have been committed all the same, or be so later. Errors: ErrPurged, those of Head and those of change.
 func (s Series) Update(ctx context.Context, change func(*Record) error) (Record, error) {
-	for range MaxCommitAttempts {
+	for range MaxAttempts {
 		head, err := s.Head(ctx)
 		if err != nil {
 			return Record{}, err

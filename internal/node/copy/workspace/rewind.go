@@ -31,6 +31,7 @@ func (w *workspace) rewindIfDue(ctx context.Context) error {
 	}
 	defer w.copy.Unlock()
 	defer w.closeChange()
+	defer func() { w.target = stored.Target{} }()
 	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })
 	if w.currentState() == Unmounting {
 		if err := w.beginRewind(ctx); err != nil {
@@ -83,11 +84,28 @@ func (w *workspace) saveAndVerify(ctx context.Context) error {
 		return err
 	}
 	w.content = head.Checkpoint()
-	target := head.Requests().Target
-	if err := w.changeTo(head, target).Verify(ctx); err != nil {
-		return fmt.Errorf("checking the checkpoint %d: %w", target.Number, err)
+	if head, err = w.prepareTarget(ctx, head); err != nil {
+		return err
+	}
+	if err := w.changeTo(head, w.target.Checkpoint()).Verify(ctx); err != nil {
+		return fmt.Errorf("checking the files to restore: %w", err)
 	}
 	return nil
+}
+
+// prepareTarget sets w.target for head's pending rewind, and returns a head whose packs contain that.
+func (w *workspace) prepareTarget(ctx context.Context, head *stored.Head) (_ *stored.Head, err error) {
+	if isPrepared := w.target.Request == head.Requests().Rewind; isPrepared {
+		return head, nil
+	}
+	w.closeChange() // it does not know the packs that a promotion adds
+	endTurn, err := w.waitForPod(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer endTurn()
+	w.target, head, err = head.PrepareRewind(ctx, w.reportProgress(grant.Progress{Restoring: true}))
+	return head, err
 }
 
 func (w *workspace) savePresent(ctx context.Context) error {
@@ -139,7 +157,10 @@ func (w *workspace) finishRewind(ctx context.Context) error {
 // applyRewind brings the copy to the target of head's pending rewind, and commits that. It returns the newest record.
 func (w *workspace) applyRewind(ctx context.Context, head *stored.Head) (*stored.Head, error) {
 	pending := head.Requests()
-	err := w.bringTo(ctx, head, pending.Target)
+	head, err := w.prepareTarget(ctx, head)
+	if err == nil {
+		err = w.bringTo(ctx, head, w.target.Checkpoint())
+	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -147,11 +168,11 @@ func (w *workspace) applyRewind(ctx context.Context, head *stored.Head) (*stored
 		w.failRewind(pending.Rewind, err)
 		return w.readHead(ctx)
 	}
-	rewound, err := w.manager.cfg.Store.CompleteRewind(ctx, w.writer(), pending.Rewind)
+	rewound, err := w.manager.cfg.Store.CompleteRewind(ctx, w.writer(), w.target)
 	switch {
 	case err == nil:
 		w.mayNeedPrune = rewound.NeedsPrune()
-		w.audit(audit.RewindWorkspace, pending.Target.Digest, "")
+		w.audit(audit.RewindWorkspace, w.target.Checkpoint().Digest, "")
 		w.noteHead(rewound)
 		return rewound, nil
 	case errors.Is(err, storage.ErrFull):
@@ -199,20 +220,20 @@ func (w *workspace) write(ctx context.Context, apply func(context.Context, overl
 	return nil
 }
 
-// openChange is the change between the checkpoints with these numbers. The zero value is no change.
+// openChange is the change between the contents of two checkpoints. The zero value is no change.
 type openChange struct {
 	*stored.Change
-	from, to int64
+	from, to grant.Checkpoint
 }
 
 // changeTo returns the change from the copy's content to a checkpoint of head. It reuses the previous result if it can,
 // so that writing a change does not download again what verifying it has read.
 func (w *workspace) changeTo(head *stored.Head, to grant.Checkpoint) *stored.Change {
-	isOpen := w.change.Change != nil && w.change.from == w.content.Number && w.change.to == to.Number
+	isOpen := w.change.Change != nil && w.change.from == w.content && w.change.to == to
 	if !isOpen {
 		w.closeChange()
 		change := head.Change(w.content, to, w.reportProgress(grant.Progress{Restoring: true}))
-		w.change = openChange{Change: change, from: w.content.Number, to: to.Number}
+		w.change = openChange{Change: change, from: w.content, to: to}
 	}
 	return w.change.Change
 }

@@ -77,7 +77,8 @@ type workspace struct {
 	imageVersion string
 	// content is the checkpoint that the copy equals while Rewinding, or the zero value if that is not known.
 	content grant.Checkpoint
-	// change is set only while rewindIfDue runs.
+	// target and change are set only while rewindIfDue runs, whose turn keeps prunes away from their chunks.
+	target stored.Target
 	change openChange
 }
 

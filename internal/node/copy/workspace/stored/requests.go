@@ -1,6 +1,7 @@
 package stored
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,12 +17,11 @@ import (
 
 // Requests are the rewinds and drops of history that a record names, by their request numbers. 0 means none.
 type Requests struct {
-	// Rewind and Drop are pending. Target is the checkpoint that Rewind goes back to.
+	// Rewind and Drop are pending.
 	Rewind, Drop int64
-	Target       grant.Checkpoint
 	// EndedRewind has succeeded or failed.
 	EndedRewind int64
-	// Rewound describes the newest kept checkpoint that a rewind has added.
+	// Rewound describes the newest kept checkpoint that a rewind or a promotion has added.
 	Rewound statusfile.Rewind
 }
 
@@ -48,24 +48,41 @@ func (h Head) Requests() Requests {
 		requests.Drop = r.Drop.Request
 	}
 	for _, c := range r.Checkpoints {
-		if r.IsRewindTarget(c) {
-			requests.Target = describe(c)
-		}
-		if c.RewoundTo != 0 {
-			requests.Rewound = statusfile.Rewind{Checkpoint: c.Number, To: c.RewoundTo}
+		if c.RewoundTo != 0 || c.PromotedFrom != "" {
+			requests.Rewound = statusfile.Rewind{Checkpoint: c.Number, To: cmp.Or(c.RewoundTo, c.Number)}
 		}
 	}
 	return requests
 }
 
+// Target is the content that the rewind with a request number leads to. The zero value means none.
+type Target struct {
+	Request int64
+	content records.Checkpoint
+}
+
+// Checkpoint describes the content. That of a promotion has no number yet.
+func (t Target) Checkpoint() grant.Checkpoint { return describe(t.content) }
+
+// PrepareRewind returns the target of the pending rewind, and a head whose packs contain it. For a promotion, it commits
+// those packs, and the target is valid only until the writer's next save, prune or drop.
+func (h Head) PrepareRewind(ctx context.Context, progress func(copied, total int64)) (target Target, _ *Head, err error) {
+	target.Request = h.record.Rewind.Request
+	target.content, h.record, err = h.lockHolder().PrepareRewind(ctx, h.record, progress)
+	if err != nil {
+		return Target{}, nil, err
+	}
+	return target, &h, nil
+}
+
 // CompleteRewind commits a checkpoint with the content of a rewind's target, and returns the new head. It fails with
 // records.ErrConflict if the writer has lost the lock, or that rewind has ended otherwise.
-func (s *Store) CompleteRewind(ctx context.Context, w Writer, request int64) (*Head, error) {
-	newest, err := s.lockHolder(w).Rewind(ctx, request)
+func (s *Store) CompleteRewind(ctx context.Context, w Writer, to Target) (*Head, error) {
+	newest, err := s.lockHolder(w).Rewind(ctx, to.Request, to.content)
 	if err != nil {
 		return nil, asConflict(err)
 	}
-	if newest.Rewind.Request != request || !newest.Rewind.HasSucceeded() {
+	if newest.Rewind.Request != to.Request || !newest.Rewind.HasSucceeded() {
 		return nil, records.ErrConflict
 	}
 	return &Head{store: s, writer: w, record: newest}, nil
@@ -101,6 +118,9 @@ func (f Failure) reason(fallback string) string {
 	if errors.Is(f.Cause, layer.ErrDamaged) {
 		return records.ReasonDamaged
 	}
+	if errors.Is(f.Cause, records.ErrNoCheckpoint) {
+		return records.ReasonNotFound
+	}
 	return fallback
 }
 
@@ -118,75 +138,87 @@ func asConflict(err error) error {
 	return err
 }
 
-// Change returns what turns an upper directory with one of the record's checkpoints into another. With the zero value
+// Change returns what turns an upper directory with one tree in the record's packs into another. With the zero value
 // for from, it fills an empty one. It requires the lock.
 func (h Head) Change(from, to grant.Checkpoint, progress func(read, total int64)) *Change {
 	options := h.restoreOptions(progress)
 	options.Lower = h.store.withMemoryLimits(upperdir.Stack{})
-	return &Change{Head: h, from: from.Number, to: to.Number, options: options}
+	return &Change{Head: h, from: from, to: to, options: options}
 }
 
 // Change is the content of a rewind. Its errors wrap layer.ErrDamaged if the store is damaged.
 type Change struct {
 	Head
-	// from and to are the numbers of checkpoints. from is 0 for an empty directory.
-	from, to int64
+	// from is the zero value for an empty directory.
+	from, to grant.Checkpoint
 	options  upperdir.RestoreOptions
 
-	// target is the checkpoint to, and nodes caches the trees of both checkpoints. They are nil until the first read.
-	target *checkpoints.Opened
-	nodes  *upperdir.NodeCache
+	// newest reads the record's packs, and nodes caches the listings of both trees. They are nil until the first read.
+	newest           *checkpoints.Opened
+	nodes            *upperdir.NodeCache
+	fromTree, toTree layer.Tree
 }
 
-// Verify reads all that Write would read from the store.
+// Verify reads all that Write would read from the store. from must be a checkpoint of the record.
 func (c *Change) Verify(ctx context.Context) error {
-	if c.from != 0 {
-		err := c.withTrees(ctx, func(from, to layer.Tree) error { return upperdir.CheckUpdate(ctx, from, to, c.options) })
-		if !errors.Is(err, layer.ErrDamaged) {
-			return err
-		}
-		// The full check records the damage, and names the files. It can also find the target intact.
-		if verifyErr := checkpoints.Verify(ctx, c.ref(c.to)); verifyErr != nil {
-			return verifyErr
-		}
-		if verifyErr := checkpoints.Verify(ctx, c.ref(c.from)); verifyErr != nil {
-			err = verifyErr
-		}
-		return fmt.Errorf("the present state could not be restored from the store, so repeat the rewind, which saves it again: %w", err)
+	err := c.open(ctx)
+	if err == nil {
+		err = upperdir.CheckUpdate(ctx, c.fromTree, c.toTree, c.options)
 	}
-	return checkpoints.Verify(ctx, c.ref(c.to))
+	if !errors.Is(err, layer.ErrDamaged) {
+		return err
+	}
+	// The full check records the damage, and names the files. It can also find the target intact.
+	if isPromotion := c.to.Number == 0; isPromotion {
+		_, _ = checkpoints.CheckAndRecord(ctx, c.store.series(c.writer)) // or the next check does
+		return fmt.Errorf("%w: repeat the promotion, which stores again what the workspace or the fork still has", err)
+	}
+	if verifyErr := checkpoints.Verify(ctx, c.ref(c.to.Number)); verifyErr != nil {
+		return verifyErr
+	}
+	if verifyErr := checkpoints.Verify(ctx, c.ref(c.from.Number)); verifyErr != nil {
+		err = verifyErr
+	}
+	return fmt.Errorf("the present state could not be restored from the store, so repeat the rewind, which saves it again: %w", err)
 }
 
 // Write implements overlay.Content.
 func (c *Change) Write(ctx context.Context, into upperdir.Stack) error {
-	return c.withTrees(ctx, func(from, to layer.Tree) error {
-		if c.from != 0 {
-			return upperdir.Update(ctx, from, to, into.Upper, c.options)
-		}
-		_, err := upperdir.Restore(ctx, to, into.Upper, c.options)
+	if err := c.open(ctx); err != nil {
 		return err
-	})
+	}
+	if !c.fromTree.Root.IsZero() {
+		return upperdir.Update(ctx, c.fromTree, c.toTree, into.Upper, c.options)
+	}
+	_, err := upperdir.Restore(ctx, c.toTree, into.Upper, c.options)
+	return err
 }
 
-// withTrees calls use with the trees of both checkpoints. from is the zero value for an empty directory.
-func (c *Change) withTrees(ctx context.Context, use func(from, to layer.Tree) error) error {
-	if c.target == nil {
-		target, err := c.openCheckpoint(ctx, c.to)
-		if err != nil {
-			return err
-		}
-		c.target = target
-		c.nodes = upperdir.NewNodeCache(c.store.dirs.Tables(), max(target.Checkpoint.DiskBytes, c.record.Newest().DiskBytes))
+// open prepares both trees once. It finds them by their digests, because the target of a promotion is no checkpoint yet.
+func (c *Change) open(ctx context.Context) error {
+	if c.nodes != nil {
+		return nil
 	}
-	to := c.nodes.Wrap(c.target.Changes)
-	if c.from == 0 {
-		return use(layer.Tree{}, to)
+	from, fromErr := pack.ParseDigest(c.from.Digest)
+	to, toErr := pack.ParseDigest(c.to.Digest)
+	if err := errors.Join(fromErr, toErr); err != nil {
+		return err
 	}
-	from, err := c.target.Other(c.from, pack.Digest{})
+	newest, err := checkpoints.OpenChanges(ctx, c.ref(0))
 	if err != nil {
 		return err
 	}
-	return use(c.nodes.Wrap(from.Changes), to)
+	target := layer.Tree{Chunks: newest.Changes.Chunks, Root: to}
+	header, err := layer.ReadHeader(ctx, target)
+	if err != nil {
+		newest.Close()
+		return err
+	}
+	c.newest = newest
+	c.nodes = upperdir.NewNodeCache(c.store.dirs.Tables(), max(header.DiskBytes, newest.Checkpoint.DiskBytes))
+	c.fromTree = c.nodes.Wrap(layer.Tree{Chunks: target.Chunks, Root: from})
+	c.toTree = c.nodes.Wrap(target)
+	return nil
 }
 
 // Index is called after a successful Write.
@@ -195,13 +227,13 @@ func (c *Change) Index(ctx context.Context, of upperdir.Stack, dir string) {
 	if reader, err := packIndexesIn(dir).Open(ctx, c.store.series(c.writer).Packs(), c.record.Packs); err == nil {
 		reader.Close()
 	}
-	c.writeIndex(ctx, c.nodes.Wrap(c.target.Changes), of, dir)
+	c.writeIndex(ctx, c.toTree, of, dir)
 }
 
 // Close frees the indexes and listings that the other methods have read and shared.
 func (c *Change) Close() {
-	if c.target != nil {
+	if c.nodes != nil {
 		c.nodes.Close()
-		c.target.Close()
+		c.newest.Close()
 	}
 }
