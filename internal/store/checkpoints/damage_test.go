@@ -233,7 +233,7 @@ func TestDamageInAnyPackBlocksNoSave(t *testing.T) {
 
 func TestTheNewestIntactCheckpointNeverGivesWay(t *testing.T) {
 	t.Parallel()
-	w := newWorkspace(t)
+	w := newWorkspace(t).withLimits(size, 1)
 	w.save(capture(t, someFiles(10, "oldest")))
 	intact := w.save(capture(t, someFiles(32, "intact"))).Newest()
 	content := someFiles(32, "damaged")

@@ -161,8 +161,10 @@ func (m *model) interfere(op storagetest.Op) {
 		m.requestSomething()
 	}
 	m.watch(op)
-	if head := m.head(); head.Rewind.Pending && !slices.ContainsFunc(head.Checkpoints, head.IsRewindTarget) {
-		m.t.Fatalf("the target of the rewind has given way: %+v", head)
+	head := m.head()
+	lacksTarget := head.Rewind.Pending && !head.Rewind.IsPromotion() && !slices.ContainsFunc(head.Checkpoints, head.IsRewindTarget)
+	if lacksTarget || len(head.Pinned()) != len(head.Pins) {
+		m.t.Fatalf("a protected checkpoint was dropped: %+v", head)
 	}
 	m.peak = max(m.peak, m.wantBound())
 }
@@ -174,22 +176,74 @@ func (m *model) requestSomething() {
 		return
 	}
 	chosen := kept[m.random.IntN(len(kept))]
-	switch m.random.IntN(4) {
+	switch m.random.IntN(8) {
 	case 0:
 		m.keep(records.Keep{Last: 1 + m.random.IntN(6), Hourly: m.random.IntN(2)})
 	case 1:
 		m.requestDrop(chosen.Number)
+	case 2:
+		m.wantPinnedOrRefused(m.tryPin(userPin(chosen)))
+	case 3:
+		m.removePins()
+	case 4, 5:
+		m.forkAndPromote(chosen)
 	default:
 		m.target = chosen
 		m.requestRewind(chosen)
 	}
 }
 
+func (m *model) wantPinnedOrRefused(err error) {
+	if !errors.Is(err, records.ErrPinLimit) && !errors.Is(err, records.ErrNoCheckpoint) {
+		check(m.t, err)
+	}
+}
+
+func (m *model) removePins() {
+	for id := range m.head().Forks() {
+		m.purgeFork(id)
+	}
+	m.update(func(r *records.Record) error {
+		r.Pins = nil
+		return nil
+	})
+}
+
+func (m *model) forkAndPromote(of records.Checkpoint) {
+	// Empty files replace most of the others, because a full workspace of these tests would not fit on a real filesystem.
+	changes := someFiles(fullFiles, m.random.Int())
+	for i := range fullFiles {
+		if i%8 == 0 {
+			delete(changes, fileName(i))
+		} else if i > 8 {
+			changes[fileName(i)] = nil
+		}
+	}
+	fork, err := m.tryFork(fmt.Sprint("fork-", m.random.Int()), of, changes)
+	if m.wantPinnedOrRefused(err); err == nil {
+		m.target = records.Checkpoint{Root: mergeInMemory(m.t, fork.trees[fork.head().Newest().Root], m.trees[of.Root]).Root}
+		m.requestPromotion(fork)
+	}
+}
+
+// tryRewind carries out the pending rewind or promotion of before. It fails the request if its fork is gone.
+func (m *model) tryRewind(w *workspace, before records.Record) (records.Record, error) {
+	request := before.Rewind.Request
+	prepared, _, err := w.writer.PrepareRewind(m.t.Context(), before, func(int64, int64) {})
+	if err == nil {
+		return w.writer.Rewind(m.t.Context(), request, prepared)
+	}
+	if _, exists := m.head().Forks()[before.Rewind.Fork.ID]; exists {
+		return records.Record{}, err
+	}
+	return m.update(func(r *records.Record) error { return r.FailRewind(request, records.ReasonNotFound, "") }), nil
+}
+
 // carryOutRequests ends a pending rewind and a pending drop, unless a fault or another request comes between.
 func (m *model) carryOutRequests(w *workspace) {
 	before, target := m.head(), m.target
 	if before.Rewind.Pending {
-		head, err := w.writer.Rewind(m.t.Context(), before.Rewind.Request, target)
+		head, err := m.tryRewind(w, before)
 		m.wantInjected(err)
 		if err == nil && head.Rewind.HasSucceeded() {
 			_, err := head.Find(before.Newest().Number, before.Newest().Root)
@@ -235,7 +289,7 @@ func (m *model) wantOnlyUsedChunks(head records.Record) {
 }
 
 func (m *model) step() {
-	if m.random.IntN(3) == 0 {
+	if m.random.IntN(2) == 0 {
 		m.requestSomething()
 	}
 	requests := m.newInjector(100)
@@ -286,6 +340,7 @@ func TestRandomSavesRewindsAndDropsWithFaultsKeepTheBoundAndEveryCheckpoint(t *t
 			seed := rand.Uint64()
 			t.Logf("the seed is %d", seed)
 			m := &model{workspace: newWorkspaceIn(t, c.storage), medium: c.medium, random: rand.New(rand.NewPCG(seed, 0)), content: files{}}
+			m.withLimits(size, size) // which has room for a pin
 			m.strays = map[string]bool{}
 			for range c.steps {
 				m.step()

@@ -304,15 +304,24 @@ func TestASmallOldCheckpointOutlivesLargeOnesAfterIt(t *testing.T) {
 func TestTheLargestRecordsLeaveTheSmallestWorkspaceRoomForARewind(t *testing.T) {
 	t.Parallel()
 	w := newWorkspace(t)
-	w.writer.Size = grant.MinSize
+	w.withLimits(grant.MinSize, grant.MinSize)
 	w.keep(records.Keep{Last: records.MaxKeepLast, Hourly: records.MaxKeepHourly, Daily: records.MaxKeepDaily})
-	// The inode tables alone keep more than this from the tenant.
-	full := func(seed string) tree { return capture(t, files{"random": noise(seed, grant.MinSize*15/16)}) }
+	// The inode tables and the journal keep more than this from the tenant.
+	full := func(seed string) tree { return capture(t, files{"random": noise(seed, grant.MinSize*15/16-4<<20)}) }
+	pinned := capture(t, files{"random": noise("pinned", grant.MinSize*99/100)})
+	for i := range records.MaxPins {
+		pin := userPin(w.saveWithNote(pinned, strings.Repeat(`"`, 200-i)))
+		pin.Forks = map[string]string{}
+		for j := range records.MaxForks / records.MaxPins {
+			pin.Forks[fmt.Sprintf("%032d%032d", i, j)] = strings.Repeat("n", 253)
+		}
+		check(t, w.tryPin(pin))
+	}
 	target := w.save(full("target")).Newest()
 	w.update(func(r *records.Record) error {
 		c := records.Checkpoint{Root: target.Root, Note: strings.Repeat(`"`, 200), Omitted: strings.Repeat(`\`, 2000)}
 		c.Added, c.DiskBytes, c.Used, c.UsedInodes, c.Inodes = 1e8, 1e8, 1e8, 1e4, 1e4
-		r.Checkpoints = nil
+		r.Checkpoints = r.Pinned()
 		for i := range records.MaxCheckpoints {
 			c.SavedAt = time.Now().Add(time.Duration(min(i-records.MaxKeepDaily-records.MaxKeepHourly, 0)) * time.Hour)
 			c.SavedAt = c.SavedAt.AddDate(0, 0, min(i-records.MaxKeepDaily, 0))

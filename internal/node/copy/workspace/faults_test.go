@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/workspacetest"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // life is a series of steps on one node, any of which a fault can hit.
@@ -85,6 +86,8 @@ func (l *life) mustKeepTheRules() {
 
 // plot is a life, and what must hold after it.
 type plot struct {
+	// skipped is how many steps get no fault after each one that does.
+	skipped int64
 	prepare func(*world) *life
 	live    func(*life)
 	// afterDeath is checked before the next agent starts, and atEnd after the last release.
@@ -210,6 +213,14 @@ func rewindingPlot() plot {
 	}
 }
 
+// promotingPlot is rewindingPlot with the target in a fork.
+func promotingPlot() plot {
+	p := rewindingPlot()
+	p.prepare = func(w *world) *life { return &life{pod: w.openForPromotion(), acknowledged: []string{"kept"}} }
+	p.skipped = soak.Size[int64](10, 0) // most of its steps are those of rewindingPlot
+	return p
+}
+
 // mustHaveEitherState checks that the Pod of rewindingPlot, if it has the mount, has the state that the store says.
 func (l *life) mustHaveEitherState() {
 	l.Helper()
@@ -223,7 +234,9 @@ func (l *life) mustHaveEitherState() {
 }
 
 func plots() map[string]func() plot {
-	return map[string]func() plot{"ordinary": ordinaryPlot, "pruning": pruningPlot, "superseded": supersededPlot, "rewinding": rewindingPlot}
+	return map[string]func() plot{
+		"ordinary": ordinaryPlot, "pruning": pruningPlot, "superseded": supersededPlot, "rewinding": rewindingPlot, "promoting": promotingPlot,
+	}
 }
 
 // mishap is what happens at one step, and how the node goes on if the agent has died of it.
@@ -261,6 +274,8 @@ func mishaps() map[string]mishap {
 }
 
 // Each step is one change of the node's disk, or one call on the store.
+//
+//soak:also saves
 func TestAFaultAtAnyStepLosesNoWriteAndLeavesNoLock(t *testing.T) {
 	stride := int64(1)
 	if testing.Short() { // `make race-workspace` follows a run of every step without the race detector.
@@ -272,7 +287,7 @@ func TestAFaultAtAnyStepLosesNoWriteAndLeavesNoLock(t *testing.T) {
 				t.Parallel()
 				point := int64(1)
 				for !t.Failed() && strikeAt(t, newPlot(), m, point) {
-					point += stride
+					point += stride + newPlot().skipped
 				}
 				if t.Logf("%d steps", point-1); point < 10 {
 					t.Error("the fault has not hit the whole life")
