@@ -233,7 +233,9 @@ func TestDamageInAnyPackBlocksNoSave(t *testing.T) {
 
 func TestTheNewestIntactCheckpointNeverGivesWay(t *testing.T) {
 	t.Parallel()
-	w := newWorkspace(t).withLimits(size, 1)
+	w := newWorkspace(t).withLimits(size, 0)
+	pinned := w.save(capture(t, someFiles(1, "pinned"))).Newest() // which is intact too, but no substitute
+	check(t, w.tryPin(userPin(pinned)))
 	w.save(capture(t, someFiles(10, "oldest")))
 	intact := w.save(capture(t, someFiles(32, "intact"))).Newest()
 	content := someFiles(32, "damaged")
@@ -242,10 +244,11 @@ func TestTheNewestIntactCheckpointNeverGivesWay(t *testing.T) {
 	damage(t, w.series, content[fileName(4)])
 	w.checkAndRecord()
 
+	w.withLimits(size, 6<<10)
 	if err := w.trySave(capture(t, files{"large": noise("large", 3*size)})); !errors.Is(err, pack.ErrLimit) {
 		t.Fatalf("the save returned %v", err)
 	}
-	if kept := w.head().Checkpoints; !slices.Equal(kept, []records.Checkpoint{intact, newest}) {
+	if kept := w.head().Checkpoints; !slices.Equal(kept, []records.Checkpoint{pinned, intact, newest}) {
 		t.Fatalf("the checkpoints are %v", kept)
 	}
 	opened, err := checkpoints.Open(t.Context(), checkpoints.Ref{Series: w.series, Number: intact.Number})

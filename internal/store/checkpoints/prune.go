@@ -127,6 +127,7 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 	kept := choice{chunks: in.reader.NewSet()}
 	var limit pack.Usage
 	hasIntact := false
+	var intactPin int64 // the number of the newest, which is no substitute for a later intact checkpoint
 	for i, c := range p.head.WorthKeeping() {
 		chunks := kept.chunks.Clone()
 		soundBefore := in.sound
@@ -145,14 +146,18 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 		// A damaged checkpoint only looks small, so it does not pass over others.
 		mayStay := isIntact || len(kept.skipped) == 0
 		fits := mayStay && usage.Bytes <= limit.Bytes && usage.Chunks <= limit.Chunks
-		if isFirstIntact := isIntact && !hasIntact; isFirstIntact || fits {
+		if isFirstIntact := isIntact && !hasIntact && c.Number > intactPin; isFirstIntact || fits {
 			kept.checkpoints = append(kept.checkpoints, c)
 			kept.chunks = chunks
 		} else {
 			kept.skipped = append(kept.skipped, c)
 			in.sound = soundBefore // so that the next walk visits the chunks that it shares with this tree
 		}
-		hasIntact = hasIntact || isIntact
+		if isIntact && p.head.IsPinned(c) {
+			intactPin = max(intactPin, c.Number)
+		} else if isIntact {
+			hasIntact = true
+		}
 		kept.hasDamage = kept.hasDamage || !isIntact
 	}
 	return kept, nil
