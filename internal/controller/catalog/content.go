@@ -82,9 +82,9 @@ func RootOf(digest v1alpha1.Digest) pack.Digest {
 	return root
 }
 
-// SnapshotEntry describes a snapshot's copy as a grant entry. Its base is unset until the copy has been selected.
+// SnapshotEntry describes a snapshot as a grant entry. Its base is unset until its checkpoint has been selected.
 func SnapshotEntry(s *v1alpha1.MountSnapshot) grant.Mount {
-	m := v1alpha1.Mount{Target: s.Spec.Target, Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(s)
+	m := v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(s)
 	m.Snapshot = s.Ref()
 	return m
 }

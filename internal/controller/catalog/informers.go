@@ -23,7 +23,7 @@ const RecoveryWindow = 24 * time.Hour
 type Informers struct {
 	// Workspaces contains a *Summary of each Workspace, indexed by its Node.
 	Workspaces informers.Set
-	// Snapshots contains a *Summary of each MountSnapshot, indexed by its Pod.
+	// Snapshots contains a *Summary of each MountSnapshot.
 	Snapshots informers.Set
 	// RetainedData contains the *v1alpha1.RetainedData of all namespaces, indexed by their store ID.
 	RetainedData informers.Set
@@ -38,10 +38,10 @@ type AddInformer func(informers.Resource) (informers.Set, error)
 func (c *Catalog) AddInformers(add AddInformer) (err error) {
 	pods := corev1.SchemeGroupVersion.WithResource("pods")
 	for set, watched := range map[*informers.Set]informers.Resource{
-		&c.Workspaces:   summaryResource("workspaces", &v1alpha1.Workspace{}, func(s *Summary) string { return s.Node }),
-		&c.Snapshots:    summaryResource("mountsnapshots", &v1alpha1.MountSnapshot{}, func(s *Summary) string { return s.Pod }),
+		&c.Workspaces:   summaryResource("workspaces", &v1alpha1.Workspace{}),
+		&c.Snapshots:    summaryResource("mountsnapshots", &v1alpha1.MountSnapshot{}),
 		&c.RetainedData: retainedDataResource(),
-		&c.Pods:         informers.Metadata(pods, c.Names.Label, c.Names.Mounts, c.Names.SnapshotRequests, c.Names.WorkspaceReports),
+		&c.Pods:         informers.Metadata(pods, c.Names.Label, c.Names.Mounts, c.Names.WorkspaceReports),
 	} {
 		if *set, err = add(watched); err != nil {
 			return err
@@ -50,8 +50,8 @@ func (c *Catalog) AddInformers(add AddInformer) (err error) {
 	return nil
 }
 
-// summaryResource keeps a Summary of each object, and indexes those for which indexedBy is not "".
-func summaryResource(name string, example client.Object, indexedBy func(*Summary) string) informers.Resource {
+// summaryResource keeps a Summary of each object, and indexes those that name a Node.
+func summaryResource(name string, example client.Object) informers.Resource {
 	watched := informers.Custom(name, example)
 	watched.Transform = func(o any) (any, error) {
 		if whole, isWhole := o.(v1alpha1.Checked); isWhole {
@@ -60,8 +60,8 @@ func summaryResource(name string, example client.Object, indexedBy func(*Summary
 		return o, nil
 	}
 	watched.Index = func(o client.Object) []string {
-		if value := indexedBy(o.(*Summary)); value != "" {
-			return []string{value}
+		if node := o.(*Summary).Node; node != "" {
+			return []string{node}
 		}
 		return nil
 	}

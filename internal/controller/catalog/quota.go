@@ -132,7 +132,7 @@ func (a allowance) admit(o client.Object, desired charge) error {
 // exceeded returns a problem that names the limit into which an object does not fit, and a remedy.
 func (a allowance) exceeded(o client.Object) error {
 	format := func(bytes int64) string { return grant.FormatSize(policy.RoundUp(bytes)) }
-	remedy := "this snapshot does not fit: purge other snapshots with `node-mounts delete`, or delete files in the copy, then delete this one and take it again"
+	remedy := "this snapshot does not fit: purge other snapshots with `node-mounts delete`, or delete files in the workspace, then delete this one and take it again"
 	if w, isWorkspace := o.(*v1alpha1.Workspace); isWorkspace {
 		remedy = "this workspace needs " + format(w.StoredBytes()) + " besides"
 		if w.Status.BaseBytes > 0 && !w.Status.Base.IsStored() {

@@ -94,9 +94,6 @@ func AuditRecord(action audit.Action, o client.Object) audit.Record {
 	switch o := o.(type) {
 	case *v1alpha1.MountSnapshot:
 		entry.Mount = SnapshotEntry(o)
-		entry.Copy = o.Status.CopyID
-		entry.Pod = cmp.Or(o.Status.PodName, o.Spec.Pod.Name)
-		entry.PodUID = string(cmp.Or(o.Status.PodUID, o.Spec.Pod.UID))
 		if from := o.Spec.Workspace; from != nil {
 			entry.Mount.Workspace = from.Name
 			if from.Checkpoint > 0 {

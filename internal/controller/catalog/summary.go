@@ -31,8 +31,8 @@ type Summary struct {
 
 	// Writer and Node are the ID and the node of the writer that holds a workspace's lock.
 	Writer, Node string
-	// Pod is the Pod that is taking a snapshot, and Workspace is the workspace that it is being taken of.
-	Pod, Workspace string
+	// Workspace is the workspace that a snapshot in progress is being taken of.
+	Workspace string
 
 	// IsPending is true if the controller has yet to respond to the spec, a request or the deletion.
 	IsPending bool
@@ -119,7 +119,6 @@ func (s *Summary) describeSnapshot(snapshot *v1alpha1.MountSnapshot) {
 	case !snapshot.Done():
 		s.IsPending = true
 		s.MayAdopt = s.StoreID == ""
-		s.Pod = snapshot.Status.PodName
 		if source := snapshot.Spec.Workspace; source != nil {
 			s.Workspace = source.Name
 		}

@@ -248,7 +248,7 @@ func TestMountBinding(t *testing.T) {
 		"an invalid code freezes no status":                invalidCodeInStatus,
 		"templates are refused":                            templates,
 		"snapshots are taken and deleted":                  snapshotCommand,
-		"a fork waits for its snapshot":                    forkWaitsForSnapshot,
+		"a copy waits for its snapshot":                    copyWaitsForSnapshot,
 		"narrowing or deleting a policy revokes":           policyIsNarrowedAndDeleted,
 		"a namespace's labels revoke and restore":          namespaceIsRelabelled,
 		"an author needs rights and the same Pod":          authorLosesRights,

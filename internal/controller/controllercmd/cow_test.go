@@ -14,22 +14,43 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
-func (c cluster) snapshot(name, pod, target string) *v1alpha1.MountSnapshot {
+func (c cluster) snapshot(name, workspace string) *v1alpha1.MountSnapshot {
 	c.Helper()
-	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: pod}, Target: target}}
+	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.MountSnapshotSpec{Workspace: &v1alpha1.WorkspaceRef{Name: workspace}}}
 	c.must(c.Create(c.Context(), s))
 	return s
 }
 
-func forkWaitsForSnapshot(c cluster) {
-	p := c.pod("fork", nil)
-	o := c.mounts("fork", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "scratch", Snapshot: &v1alpha1.SnapshotSource{Name: "warm"}})
+func seriesIn(root, id string) records.Series {
+	return records.Series{Storage: storage.Local(root), Dir: storedir.Dir(namespace, id)}
+}
+
+// storedSnapshot returns the snapshot of a new workspace with the same name. root is that of the workspace controller.
+func (c cluster) storedSnapshot(root, name string) *v1alpha1.MountSnapshot {
+	c.Helper()
+	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}}
+	w.Spec.Policy = v1alpha1.DefaultPolicy
+	c.must(c.Create(c.Context(), w))
+	c.waitForReason("Workspace", name, v1alpha1.ReasonAvailable, "")
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(w), w))
+	_, err := checkpointstest.Save(c.Context(), seriesIn(root, w.Status.StoreID), map[string]string{"file": name})
+	c.must(err)
+	s := c.snapshot(name, name)
+	c.waitForReason("MountSnapshot", name, v1alpha1.ReasonStored, "")
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
+	return s
+}
+
+func copyWaitsForSnapshot(c cluster) {
+	p := c.pod("warm-copy", nil)
+	o := c.mounts("warm-copy", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "scratch", Snapshot: &v1alpha1.SnapshotSource{Name: "warm"}})
 	c.waitForCondition(o, "SnapshotNotFound", "warm does not exist")
-	s := c.snapshot("warm", "absent", "scratch")
+	s := c.snapshot("warm", "absent")
 	if ready := s.ReadyCondition(); ready.Status != metav1.ConditionUnknown || !strings.Contains(ready.Message, grant.CopyOnWriteValue) {
 		c.Errorf("without a workspace controller, the condition is %+v", ready)
 	}
@@ -53,25 +74,15 @@ func (c cluster) annotate(p *corev1.Pod, key string, value *string) {
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 }
 
-// The tests of package snapshots check each step. This one checks that events drive them.
+// The tests of package workspaces check each step. This one checks that events drive them.
 func snapshotCommand(c cluster) {
 	root := c.TempDir()
 	api := c.handler()
 	kill := c.runWith(api, "workspaces", "--root="+root)
 	defer func() { kill() }()
-	waitForRequests := func(p *corev1.Pod, want int) {
-		c.Helper()
-		c.eventually("the requests", func() error {
-			c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
-			if got := grant.DecodeSnapshotRequests(p.Annotations[names.SnapshotRequests]); len(got) != want {
-				return fmt.Errorf("they are %v", got)
-			}
-			return nil
-		})
-	}
 	waitForPurge := func(s *v1alpha1.MountSnapshot) {
 		c.Helper()
-		series := records.Series{Storage: storage.Local(root), Dir: storedir.Dir(namespace, s.Status.StoreID)}
+		series := seriesIn(root, s.Status.StoreID)
 		c.eventually("the purge", func() error {
 			if head, err := series.Head(c.Context()); !head.Purged {
 				return errors.Join(fmt.Errorf("the head is %+v", head), err)
@@ -79,29 +90,21 @@ func snapshotCommand(c cluster) {
 			return nil
 		})
 	}
-	p := c.pod("snapshotted", nil)
-	c.waitForCondition(c.mounts("snapshotted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "scratch", Empty: &v1alpha1.EmptySource{}}), "Mounted", "")
-	c.annotate(p, names.SnapshotRequests, grant.SnapshotRequests{"gone@1": {Target: "scratch", Copy: copyID}}.Encode())
-	waitForRequests(p, 0)
-
-	s := c.snapshot("taken", p.Name, "scratch")
-	waitForRequests(p, 1)
-	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
-	c.annotate(p, names.SnapshotStatus, grant.SnapshotStatuses{s.Ref(): {Total: 1, Digest: "sha256:00", Base: grant.Base{Kind: grant.KindEmpty}}}.Encode())
-	waitForRequests(p, 0)
-	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
-	if ready := s.ReadyCondition(); ready.Status != metav1.ConditionTrue {
-		c.Fatalf("the condition is %+v", ready)
-	}
-
+	s := c.storedSnapshot(root, "taken")
+	patch := client.MergeFrom(s.DeepCopy())
+	metav1.SetMetaDataAnnotation(&s.ObjectMeta, v1alpha1.PurgeAnnotation, string(s.UID))
+	c.must(c.Patch(c.Context(), s, patch))
 	c.must(c.Delete(c.Context(), s))
-	waitForPurge(s) // no agent has stored anything
+	waitForPurge(s)
 
 	// Objects are deleted while no controller runs. A namespace that is being deleted has also lost the Role for Pods.
-	unfinished := c.snapshot("unfinished", p.Name, "scratch")
-	waitForRequests(p, 1)
+	unfinished := c.storedSnapshot(root, "unfinished")
 	kill()
-	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(unfinished), unfinished))
+	_, err := seriesIn(root, unfinished.Status.StoreID).Update(c.Context(), func(head *records.Record) error {
+		head.Checkpoints, head.Packs = nil, nil // as before its last commit
+		return nil
+	})
+	c.must(err)
 	c.must(c.Delete(c.Context(), unfinished))
 	if err := c.Get(c.Context(), client.ObjectKeyFromObject(unfinished), unfinished); !apierrors.IsNotFound(err) {
 		c.Errorf("the deletion waits for %v: %v", unfinished.Finalizers, err)

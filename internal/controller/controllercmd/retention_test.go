@@ -22,7 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/await"
@@ -38,7 +38,7 @@ type retaining struct {
 	requests atomic.Int64 // of the controller, without its watches
 }
 
-// The tests of package snapshots check the order of the steps, and their times. These check that events drive them.
+// The tests of package workspaces check the order of the steps, and their times. These check that events drive them.
 func TestDataOutlivesItsObject(t *testing.T) {
 	t.Parallel()
 	_, c := startAPI(t)
@@ -85,20 +85,12 @@ func (r *retaining) update(in, id string, change func(*records.Record)) {
 	r.must(err)
 }
 
-// store commits a checkpoint, and returns its root.
-func (r *retaining) store(in, id string) (root pack.Digest) {
+// store commits a checkpoint.
+func (r *retaining) store(in, id string) {
 	r.Helper()
-	r.update(in, id, func(head *records.Record) {
-		w := pack.NewWriter(r.series(in, id).Packs(), pack.WriterOptions{NewName: head.NewPackName, MaxBytes: pack.NoLimit})
-		var err error
-		root, err = w.Put(r.Context(), []byte(id))
-		r.must(err)
-		head.Packs, err = w.Finish(r.Context())
-		r.must(err)
-		head.Writer, head.Released = records.Writer{ID: copyID}, true
-		head.Checkpoints = []records.Checkpoint{{Number: head.Number + 1, Root: root, SavedAt: time.Now()}}
-	})
-	return root
+	r.update(in, id, func(head *records.Record) { head.Writer, head.Released = records.Writer{ID: copyID}, true })
+	_, err := checkpointstest.Save(r.Context(), r.series(in, id), map[string]string{"file": id})
+	r.must(err)
 }
 
 // storedObject is a Workspace or a MountSnapshot.
@@ -283,27 +275,13 @@ func controllerIsDown(r *retaining) {
 	r.expectAdopted(r.restore(missing), missing)
 }
 
-// takeSnapshot returns a stored snapshot that its Pod owns.
-func (r *retaining) takeSnapshot(in string) *v1alpha1.MountSnapshot {
+// takeSnapshot returns a stored snapshot that its workspace owns.
+func (r *retaining) takeSnapshot(w *v1alpha1.Workspace) *v1alpha1.MountSnapshot {
 	r.Helper()
-	ada := v1alpha1.Access{User: "ada"}
-	p := newPod("origin", nil)
-	p.Namespace = in
-	mounts, err := grant.Encode([]grant.Mount{{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite, Size: grant.MinSize, User: ada.UserID()}})
-	r.must(err)
-	p.Annotations = map[string]string{names.Mounts: mounts}
-	r.must(r.Create(r.Context(), p))
-	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: in, Name: "snapshot"}}
-	s.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID}}
-	s.Spec = v1alpha1.MountSnapshotSpec{Access: ada, Pod: v1alpha1.PodRef{Name: p.Name}, Target: "scratch"}
+	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: w.Namespace, Name: "snapshot"}}
+	s.OwnerReferences = []metav1.OwnerReference{{APIVersion: v1alpha1.GroupVersion.String(), Kind: "Workspace", Name: w.Name, UID: w.UID}}
+	s.Spec = v1alpha1.MountSnapshotSpec{Access: w.Spec.Access, Workspace: &v1alpha1.WorkspaceRef{Name: w.Name}}
 	r.must(r.Create(r.Context(), s))
-	await.Until(r, "the request", func() bool {
-		r.must(r.Get(r.Context(), client.ObjectKeyFromObject(p), p))
-		return p.Annotations[names.SnapshotRequests] != ""
-	})
-	r.must(r.Get(r.Context(), client.ObjectKeyFromObject(s), s))
-	root := r.store(in, s.Status.StoreID)
-	r.annotate(p, names.SnapshotStatus, grant.SnapshotStatuses{s.Ref(): {Total: 1, Digest: root.String(), Base: grant.Base{Kind: grant.KindEmpty}}}.Encode())
 	r.waitFor(s, v1alpha1.ReasonStored)
 	return s
 }
@@ -312,7 +290,8 @@ func namespaceIsRestored(r *retaining) {
 	const team = "team"
 	first := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: team}}
 	r.must(r.Create(r.Context(), first))
-	old, oldSnapshot := r.filled(team, "work"), r.takeSnapshot(team)
+	old := r.filled(team, "work")
+	oldSnapshot := r.takeSnapshot(old)
 
 	// The test plays the namespace controller.
 	r.must(r.Delete(r.Context(), first))
@@ -382,7 +361,7 @@ func foreignData(r *retaining) {
 		head.Object.Cluster, head.Object.NamespaceUID = "another", "another"
 		head.DeletedAt = time.Now().AddDate(-1, 0, 0)
 	})
-	r.must(os.WriteFile(filepath.Join(r.root, namespace, damaged.Status.StoreID, "records", "2.json"), nil, 0o600))
+	r.must(os.WriteFile(filepath.Join(r.root, namespace, damaged.Status.StoreID, "records", "3.json"), nil, 0o600))
 	r.start()
 
 	retained := r.waitForRetained(releaseNamespace, namespace, foreign.Status.StoreID, v1alpha1.RetainedOtherCluster)

@@ -326,18 +326,14 @@ func undecodableWorkspace(c cluster, controllers *bothControllers) {
 func undecodableSnapshot(c cluster, controllers *bothControllers) {
 	p := c.pod("origin", nil)
 	c.waitForCondition(c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "scratch", Empty: &v1alpha1.EmptySource{}}), "Mounted", "")
-	s := c.snapshot("snapshot", p.Name, "scratch")
-	c.waitForReason("MountSnapshot", s.Name, "InProgress", "waiting for the agent of the node")
-	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
-	c.annotate(p, names.SnapshotStatus, grant.SnapshotStatuses{s.Ref(): {Total: 1, Digest: "sha256:" + strings.Repeat("0", 64), Base: grant.Base{Kind: grant.KindEmpty}}}.Encode())
-	c.waitForReason("MountSnapshot", s.Name, "Stored", "")
+	s := c.storedSnapshot(controllers.root, "snapshot")
 
 	c.must(c.rawPatch("MountSnapshot", s.Name, "", `{"spec": {"ttlSeconds": 4294967297}}`)) // 1, if it were truncated
 	c.expectKept(controllers, s.Status.StoreID)
-	fork := c.mounts("fork", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "fork", Snapshot: &v1alpha1.SnapshotSource{Name: s.Name}})
-	c.waitForCondition(fork, "SnapshotRefused", "the MountSnapshot snapshot cannot be decoded")
+	binding := c.mounts("copy", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "copy", Snapshot: &v1alpha1.SnapshotSource{Name: s.Name}})
+	c.waitForCondition(binding, "SnapshotRefused", "the MountSnapshot snapshot cannot be decoded")
 	c.must(c.rawPatch("MountSnapshot", s.Name, "", `{"spec": {"ttlSeconds": null}}`))
-	c.waitForGrants(p, map[string]string{"scratch": "", "fork": ""})
+	c.waitForGrants(p, map[string]string{"scratch": "", "copy": ""})
 }
 
 func undecodableOtherObjects(c cluster, controllers *bothControllers) {

@@ -46,8 +46,8 @@ func workspacesCommand(t timing) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "workspaces",
 		Short: "Keep the Workspaces and MountSnapshots in the store",
-		Long: `workspaces prepares Workspaces, and reports on them. It also watches MountSnapshots, and
-asks the agents to take them. The data of deleted objects is retained for --retention,
+		Long: `workspaces prepares Workspaces, and reports on them. It also takes MountSnapshots of
+their checkpoints. The data of deleted objects is retained for --retention,
 and then purged. Several instances need --leader-elect.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

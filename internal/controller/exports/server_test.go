@@ -119,7 +119,7 @@ func (f *fixture) snapshot(t *testing.T, user string, files map[string]string) (
 func (f *fixture) snapshotIn(t *testing.T, namespace, user string, files map[string]string) (client.Export, records.Series) {
 	s := &v1alpha1.MountSnapshot{
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "s-"},
-		Spec:       v1alpha1.MountSnapshotSpec{Access: v1alpha1.Access{User: user}, Pod: v1alpha1.PodRef{Name: "pod"}, Target: "work"},
+		Spec:       v1alpha1.MountSnapshotSpec{Access: v1alpha1.Access{User: user}, Workspace: &v1alpha1.WorkspaceRef{Name: "work"}},
 	}
 	must(t, f.admin.Create(t.Context(), s))
 	series := f.series(s, &s.Status.StoreID)

@@ -29,7 +29,7 @@ func (r *Reconciler) createDirectory(ctx context.Context, s *v1alpha1.MountSnaps
 		return 0, catalog.StoreProblem("creating its directory", err)
 	}
 	entry := catalog.SnapshotEntry(s)
-	content := records.Object{Size: entry.Size, Temporary: s.Spec.Temporary, Origin: records.Origin{Base: entry.Base(), Secret: entry.Secret}}
+	content := records.Object{Size: entry.Size, Origin: records.Origin{Base: entry.Base(), Secret: entry.Secret}}
 	_, err = r.Create(ctx, dir, records.Record{Object: catalog.WithIdentity(content, s, namespace)})
 	return room, err
 }
@@ -46,8 +46,8 @@ func (r *Reconciler) purgeIfFailed(ctx context.Context, s *v1alpha1.MountSnapsho
 	return r.Retention.Purge(ctx, dir)
 }
 
-// adopt gives a snapshot the directory that its annotation names. It never takes the snapshot again, because the copy has
-// changed by now.
+// adopt gives a snapshot the directory that its annotation names. It never takes the snapshot again, because the workspace
+// may have changed by now.
 func (r *Reconciler) adopt(ctx context.Context, s *v1alpha1.MountSnapshot, id string) error {
 	// A restore may create the policy and the author's rights after the snapshot, so a refusal is not final.
 	_, err := access.Authorize(ctx, r.Reader, r.Writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace})
@@ -102,9 +102,8 @@ func (r *Reconciler) findRetained(ctx context.Context, s *v1alpha1.MountSnapshot
 	if dir.State == catalog.Unreadable {
 		return dir, access.Problemf(v1alpha1.ReasonInProgress, "its data cannot be read (%v): ask an administrator to restore the directory %s from a backup", dir.Err, id)
 	}
-	isRetained := dir.State == catalog.Filled && !dir.Head.Object.Temporary
 	isOfOwner := dir.Head.Object.Name == s.Name && dir.Owner().Is(s.Spec.Access)
-	if !isRetained || !isOfOwner {
+	if dir.State != catalog.Filled || !isOfOwner {
 		return dir, notFound
 	}
 	return dir, retention.CheckPolicy(s, dir)

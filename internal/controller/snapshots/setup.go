@@ -1,20 +1,18 @@
-// Package snapshots takes MountSnapshots. A snapshot of a running copy goes through these steps:
+// Package snapshots takes MountSnapshots. A snapshot is a copy of a workspace's checkpoint, so no node takes part:
 //
-//  1. It gets the ID of its directory, in an annotation and in the status. If its MountPolicy and its author allow it, it
-//     also gets status.podUID and status.copyID, which tie it to one Pod, and to one writable copy of its user.
-//  2. Its directory is created in the store. Under a limit on stored bytes, that waits until the size of the user's other
-//     directories is final, and the request gets the rest as its maximum.
-//  3. A request is added to the Pod's annotation. The agent stores the content, and reports in another annotation.
-//  4. The progress, and then the result, are copied to the object's status.
-//  5. RequestReconciler removes the request. After a failure, the directory is purged.
+//  1. It gets the ID of its directory in an annotation (snapshot.go).
+//  2. If its MountPolicy allows its user to read the workspace, the checkpoint is selected (take.go).
+//  3. It waits for its user's other snapshots (slots.go), and its directory is created. Under a limit on stored bytes,
+//     it may take all of the room that the user's other directories leave.
+//  4. The content is copied, and the result is written to the status. After a failure, the directory is purged.
 //
-// For a checkpoint, and for a workspace that is not mounted, the controller stores the content itself in place of steps 3
-// to 5 (merge.go). A snapshot that is restored from a backup adopts its directory instead (directory.go).
+// A snapshot that is restored from a backup adopts its directory instead (directory.go).
 package snapshots
 
 import (
+	"sync"
+
 	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/retention"
@@ -27,38 +25,15 @@ type Reconciler struct {
 	*catalog.Catalog
 	Retention *retention.Reconciler
 
-	merges mergeTurns
+	slots slots
+	// merging lets one layer.Merge run at a time, because its tables may take a quarter of the default memory limit.
+	merging sync.Mutex
 }
 
-// SetupWithManager registers the reconciler, and a RequestReconciler.
+// SetupWithManager registers the reconciler.
 func (r *Reconciler) SetupWithManager(mgr ctrl.Manager) error {
 	q := r.NewQueue("snapshots", records.KindSnapshot)
 	b := q.Builder(mgr, workers.Count)
 	r.Watch(b, q, records.KindSnapshot)
-	r.Pods.Watch(b, q.Handler(func(pod client.Object) (inProgress []ctrl.Request) {
-		for _, s := range r.Snapshots.Find(pod.GetNamespace(), pod.GetName()) {
-			inProgress = append(inProgress, workers.RequestFor(s.(*catalog.Summary)))
-		}
-		return inProgress
-	}))
-	if err := q.Complete(b, r); err != nil {
-		return err
-	}
-	return RequestReconciler{r.Catalog}.setUp(mgr)
-}
-
-func (r RequestReconciler) setUp(mgr ctrl.Manager) error {
-	q := workers.NewQueue("requests", func(ctrl.Request) string { return "" })
-	b := q.Builder(mgr, workers.Count)
-	r.Snapshots.Watch(b, workers.Events(func(o client.Object, _ bool) {
-		if s := o.(*catalog.Summary); s.Pod != "" {
-			q.Add(workers.Request(s.Namespace, s.Pod))
-		}
-	}))
-	r.Pods.Watch(b, workers.Events(func(pod client.Object, _ bool) {
-		if pod.GetAnnotations()[r.Names.SnapshotRequests] != "" {
-			q.Add(workers.RequestFor(pod))
-		}
-	}))
 	return q.Complete(b, r)
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -20,9 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/retention"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
-	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
-	"github.com/datalayer/node-mounts/internal/k8s/policy"
-	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 // Reconcile takes the next step for a snapshot. A write to the object triggers the one after.
@@ -104,11 +100,8 @@ func (r *Reconciler) updateStatus(ctx context.Context, s *v1alpha1.MountSnapshot
 	case err != nil && !workers.IsConflict(err):
 		r.setReady(s, v1alpha1.ReasonInProgress, "retrying after an error: "+err.Error())
 	}
-	// The agent's reports cause events, unless the Pod has lost the gateway label. The end of other waits never does.
-	retryAfter = workers.RetryInterval
-	if isWaiting || s.Status.PodName == "" {
-		retryAfter = workers.Backoff(r.Clock.Since(s.CreationTimestamp.Time))
-	}
+	// The end of a wait causes no event.
+	retryAfter = workers.Backoff(r.Clock.Since(s.CreationTimestamp.Time))
 	writeErr := r.writeStatus(ctx, s, before)
 	return retryAfter, errors.Join(err, writeErr)
 }
@@ -120,7 +113,7 @@ func (r *Reconciler) writeStatus(ctx context.Context, s *v1alpha1.MountSnapshot,
 	}
 	err := r.Writer.Status().Update(ctx, s)
 	if apierrors.IsInvalid(err) { // a retry would be refused too, as for a Git URL that only a grant accepts
-		s.Status = *before
+		s.Status = v1alpha1.MountSnapshotStatus{Conditions: before.Conditions, StoreID: s.Status.StoreID, ObjectUID: s.Status.ObjectUID}
 		r.setFailed(s, v1alpha1.ReasonSnapshotFailed, "the API server refuses the snapshot's status: "+err.Error())
 		err = r.Writer.Status().Update(ctx, s)
 	}
@@ -145,98 +138,5 @@ func (r *Reconciler) advance(ctx context.Context, s *v1alpha1.MountSnapshot) err
 		}
 		s.Status.StoreID, s.Status.ObjectUID = id, s.UID
 	}
-	if s.Status.CopyID == "" { // first, so that a refusal reveals nothing about the Pod
-		mountPolicy, err := access.Authorize(ctx, r.Reader, r.Writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace, Name: s.Spec.Pod.Name})
-		if err != nil {
-			return err
-		}
-		if s.Spec.Workspace != nil {
-			return r.selectWorkspace(ctx, s, mountPolicy)
-		}
-	}
-	pod, whyNone, err := r.selectPod(ctx, s)
-	if err != nil {
-		return fmt.Errorf("getting the Pod: %w", err)
-	}
-	if s.Spec.Workspace != nil && !r.canDeliver(pod, s) {
-		// The workspace's final save contains everything, so the snapshot starts again from that.
-		s.Status = v1alpha1.MountSnapshotStatus{Conditions: s.Status.Conditions, StoreID: s.Status.StoreID, ObjectUID: s.UID}
-		return access.Problemf(v1alpha1.ReasonInProgress, "the Pod no longer has the workspace")
-	}
-	if pod == nil {
-		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%s", whyNone)
-	}
-	s.Status.PodName, s.Status.PodUID = pod.Name, pod.UID
-	return r.advanceInPod(ctx, s, pod)
-}
-
-// canDeliver reports whether a Pod, which may be nil, has stored the snapshot of a workspace or still mounts that workspace.
-func (r *Reconciler) canDeliver(pod *corev1.Pod, s *v1alpha1.MountSnapshot) bool {
-	if pod == nil {
-		return false
-	}
-	report := grant.DecodeSnapshotStatuses(pod.Annotations[r.Names.SnapshotStatus])[s.Ref()]
-	return report.Digest != "" || r.targetOf(s, pod) != ""
-}
-
-// advanceInPod takes the next step for a snapshot whose Pod is known.
-func (r *Reconciler) advanceInPod(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
-	requests := requestsOf(r.Names, pod)
-	_, requested := requests[s.Ref()]
-	report, reported := grant.DecodeSnapshotStatuses(pod.Annotations[r.Names.SnapshotStatus])[s.Ref()]
-	hasCopy := s.Status.CopyID != ""
-	finalSaveFollows := s.Spec.Workspace != nil && pod.DeletionTimestamp != nil
-	switch {
-	case hasCopy && report.Code == grant.CodeLimitExceeded:
-		return r.Exceeded(ctx, s)
-	case finalSaveFollows && report.Code != "":
-		r.setReady(s, v1alpha1.ReasonInProgress, "waiting for the workspace's final save")
-	case hasCopy && report.Code != "":
-		r.setAgentFailure(s, report)
-	case hasCopy && report.Digest != "":
-		r.setStored(s, report)
-		record := catalog.AuditRecord(audit.StoreSnapshot, s)
-		record.Node = pod.Spec.NodeName
-		r.Audit(record)
-	case podinfo.IsFinished(pod) && !requested: // the agent keeps the copy for a request that it has
-		r.setFailed(s, v1alpha1.ReasonSnapshotFailed, "the Pod "+pod.Name+" has finished, which discards its changes: create the snapshot while it runs")
-	case !hasCopy: // the copy is stored before anything is requested, so that a later Pod or copy is never used
-		r.selectCopy(s, pod)
-	case requested && reported:
-		r.setProgress(s, report)
-	case requested:
-		r.setWaitingForAgent(s, pod)
-	case len(requests) >= grant.MaxSnapshotRequests:
-		r.setReady(s, v1alpha1.ReasonInProgress, fmt.Sprintf("waiting for one of %d other snapshots of the Pod to finish", len(requests)))
-	default:
-		return r.request(ctx, s, pod)
-	}
-	return nil
-}
-
-// targetOf returns the target of a snapshot's copy, or "" if that is a workspace which the Pod is not granted.
-func (r *Reconciler) targetOf(s *v1alpha1.MountSnapshot, pod *corev1.Pod) string {
-	if s.Spec.Workspace == nil {
-		return s.Spec.Target
-	}
-	return r.WorkspaceTarget(pod, s.Spec.Workspace.Name)
-}
-
-// request creates a snapshot's directory, and then asks the Pod's agent to fill it.
-func (r *Reconciler) request(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
-	room, err := r.createDirectory(ctx, s)
-	if err != nil {
-		return err
-	}
-	request := grant.SnapshotRequest{Target: r.targetOf(s, pod), Copy: s.Status.CopyID, WithoutBase: s.Spec.Temporary}
-	if room != policy.Unlimited {
-		request.MaxBytes = room
-	}
-	requests := requestsOf(r.Names, pod)
-	requests[s.Ref()] = request
-	if err := r.Annotate(ctx, pod, r.Names.SnapshotRequests, requests.Encode()); err != nil {
-		return err
-	}
-	r.setWaitingForAgent(s, pod)
-	return nil
+	return r.take(ctx, s)
 }

@@ -25,7 +25,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
-	"github.com/datalayer/node-mounts/internal/controller/snapshots"
 	"github.com/datalayer/node-mounts/internal/controller/storesource"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -58,7 +57,7 @@ func TestController(t *testing.T) {
 func startAPI(t *testing.T) client.WithWatch {
 	t.Helper()
 	server, scheme := apiserver.Start(t), runtime.NewScheme()
-	_, err := envtest.InstallCRDs(server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files", "../controllercmd/testdata/sandboxes.yaml"}, ErrorIfPathMissing: true})
+	_, err := envtest.InstallCRDs(server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
 	if err = errors.Join(err, clientgoscheme.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
 		t.Fatal(err)
 	}
@@ -129,14 +128,9 @@ func (f *fixture) createPod(m metav1.ObjectMeta) {
 	metav1.SetMetaDataLabel(&m, names.Label, "true")
 	f.pod = &corev1.Pod{ObjectMeta: m, Spec: corev1.PodSpec{NodeName: "node-a", Containers: []corev1.Container{{Name: "main", Image: "image"}}}}
 	f.must(f.api.Create(f.Context(), f.pod))
-	f.mount(scratch(""), "1")
 }
 
-func scratch(user string) grant.Mount {
-	return grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite, User: user}
-}
-
-// grant acts as a writer: it grants m besides two mounts that have no snapshots, and leaves the status as it is.
+// grant acts as a writer: it grants m besides two mounts that are not workspaces.
 func (f *fixture) grant(m grant.Mount) {
 	f.Helper()
 	text, err := grant.Encode([]grant.Mount{
@@ -146,20 +140,6 @@ func (f *fixture) grant(m grant.Mount) {
 	})
 	f.must(err)
 	f.annotate(names.Mounts, text)
-}
-
-// mount grants m, and reports the copy id as mounted.
-func (f *fixture) mount(m grant.Mount, id string) {
-	f.Helper()
-	f.grant(m)
-	f.setStatus(grant.Status{Copies: []grant.Copy{{ID: id, Target: m.Target, User: m.User, Size: 64 << 20, Mounted: true}}})
-}
-
-// setStatus acts as the agent, which reports on the current grant.
-func (f *fixture) setStatus(status grant.Status) {
-	f.Helper()
-	status.Hash, status.State = grant.Decode(f.pod.Annotations[names.Mounts]).Hash, grant.StateReady
-	f.annotate(names.Ready, status.Encode())
 }
 
 func (f *fixture) annotate(key, value string) {
@@ -174,19 +154,9 @@ func (f *fixture) deletePod(gracePeriod int64) {
 	f.must(f.api.Delete(f.Context(), f.pod, client.GracePeriodSeconds(gracePeriod)))
 }
 
-func (f *fixture) createSnapshot(target string) *v1alpha1.MountSnapshot {
+func (f *fixture) create(spec v1alpha1.MountSnapshotSpec) *v1alpha1.MountSnapshot {
 	f.Helper()
-	return f.create(v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: f.pod.Name}, Target: target, TTLSeconds: 3600})
-}
-
-func (f *fixture) createAs(access v1alpha1.Access) *v1alpha1.MountSnapshot {
-	f.Helper()
-	return f.create(v1alpha1.MountSnapshotSpec{Access: access, Pod: v1alpha1.PodRef{Name: f.pod.Name, UID: f.pod.UID}, Target: "scratch"})
-}
-
-func (f *fixture) create(spec v1alpha1.MountSnapshotSpec, owners ...metav1.OwnerReference) *v1alpha1.MountSnapshot {
-	f.Helper()
-	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: f.namespace, GenerateName: "snapshot-", OwnerReferences: owners}, Spec: spec}
+	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: f.namespace, GenerateName: "snapshot-"}, Spec: spec}
 	f.must(f.api.Create(f.Context(), s))
 	return s
 }
@@ -206,9 +176,8 @@ func (f *fixture) sweep(deleted ...client.Object) error { return f.process().swe
 func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
 	p := f.process()
 	result, err := p.snapshots.Reconcile(f.Context(), workers.RequestFor(s))
-	_, requestErr := snapshots.RequestReconciler{Catalog: p.Catalog}.Reconcile(f.Context(), workers.Request(f.namespace, s.Status.PodName))
 	sweepErr := f.sweep()
-	return result, errors.Join(err, requestErr, sweepErr)
+	return result, errors.Join(err, sweepErr)
 }
 
 // settle reconciles until the object stops changing, and returns the last result.
@@ -258,41 +227,9 @@ func (f *fixture) writeChunk(series records.Series, head records.Record, content
 	return digest, packs
 }
 
-func (f *fixture) request(s *v1alpha1.MountSnapshot) grant.SnapshotRequest {
-	f.Helper()
-	var pod corev1.Pod
-	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), client.ObjectKeyFromObject(f.pod), &pod)))
-	return grant.DecodeSnapshotRequests(pod.Annotations[names.SnapshotRequests])[s.Ref()]
-}
-
-func (f *fixture) isRequested(s *v1alpha1.MountSnapshot) bool { return f.request(s).Target != "" }
-
 func (f *fixture) expectNothingLeft(s *v1alpha1.MountSnapshot) {
 	f.Helper()
-	if f.hasDir(s) || f.isRequested(s) {
-		f.Errorf("the directory exists: %t; the request exists: %t", f.hasDir(s), f.isRequested(s))
+	if f.hasDir(s) {
+		f.Errorf("the directory of %s exists", s.Name)
 	}
-}
-
-// report acts as the agent: it writes a pack into the snapshot's directory, commits it if the status has a digest, and
-// then writes the status.
-func (f *fixture) report(s *v1alpha1.MountSnapshot, status grant.SnapshotStatus) {
-	f.Helper()
-	series := f.store.SeriesOf(s)
-	head, err := series.Head(f.Context())
-	f.must(err)
-	root, packs := f.writeChunk(series, head, snapshotContent)
-	if status.Digest != "" {
-		head.Base, head.Packs = status.Base, packs
-		head.Checkpoints = []records.Checkpoint{{Number: head.Number + 1, Root: root}}
-		_, err := series.Commit(f.Context(), head)
-		f.must(err)
-	}
-	f.annotate(names.SnapshotStatus, *grant.SnapshotStatuses{s.Ref(): status}.Encode())
-}
-
-const snapshotContent = "content"
-
-func stored() grant.SnapshotStatus {
-	return grant.SnapshotStatus{Written: 50<<20 + 1, Total: 50<<20 + 1, Digest: pack.Sum([]byte(snapshotContent)).String(), Base: grant.Base{Kind: grant.KindEmpty}, PausedMillis: 12}
 }

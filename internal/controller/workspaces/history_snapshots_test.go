@@ -19,9 +19,7 @@ func (f *workspaces) snapshotAt(w *v1alpha1.Workspace, c records.Checkpoint) *v1
 func snapshotOfCheckpoint(f *workspaces) {
 	w, older, newer := f.mountedWithHistory()
 	s := f.snapshotAt(w, older)
-	if f.expectFiles(s, "old"); s.Status.PodName != "" {
-		f.Errorf("the snapshot has involved the Pod: %+v", s.Status)
-	}
+	f.expectFiles(s, "old")
 	f.expectAudited(1, "action=store-snapshot", fmt.Sprint("checkpoint=", older.Number))
 	f.expect(f.snapshotAt(w, records.Checkpoint{Number: 99}), notKept, fmt.Sprint("the nearest is ", newer.Number))
 	f.expect(f.snapshotAt(w, records.Checkpoint{Number: older.Number, Root: newer.Root}), notKept, "another digest")

@@ -12,16 +12,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// storedSnapshot returns a snapshot of the Pod's scratch directory.
+// storedSnapshot returns a snapshot of a new workspace.
 func (f *workspaces) storedSnapshot(change func(*v1alpha1.MountSnapshot)) *v1alpha1.MountSnapshot {
 	f.Helper()
-	f.mount(scratch(f.user.UserID()), "1")
 	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: f.namespace, GenerateName: "snapshot-"}}
-	s.Spec = v1alpha1.MountSnapshotSpec{Access: f.user, Pod: v1alpha1.PodRef{Name: f.pod.Name}, Target: "scratch"}
+	s.Spec = v1alpha1.MountSnapshotSpec{Access: f.user, Workspace: &v1alpha1.WorkspaceRef{Name: f.filled("16Mi").Name}}
 	change(s)
 	f.must(f.api.Create(f.Context(), s))
-	f.expect(s, waiting, "agent")
-	f.report(s, stored())
 	f.expect(s, v1alpha1.ReasonStored, "")
 	return s
 }
@@ -53,7 +50,7 @@ func snapshotAdopts(f *workspaces) {
 		f.retain(s)
 	}
 	fresh := f.restoreSnapshot(old, func(s *v1alpha1.MountSnapshot) { s.Annotations = nil })
-	f.expect(fresh, waiting, "agent")
+	f.stall(fresh)
 	f.retain(fresh)
 	unfinished := f.restoreSnapshot(fresh, unchanged)
 	f.expect(unfinished, notFound, "")
@@ -64,8 +61,8 @@ func snapshotAdopts(f *workspaces) {
 	f.must(f.api.Status().Update(f.Context(), s))
 	f.expect(s, v1alpha1.ReasonStored, "earlier")
 	got, want := v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(s), v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.FromSnapshot(old)
-	if got != want || got.Kind != grant.KindEmpty || f.isRequested(s) || f.head(s).IsDeleted() {
-		f.Errorf("a fork is %+v, want %+v; the head is %+v", got, want, f.head(s))
+	if got != want || got.Kind != grant.KindEmpty || f.head(s).IsDeleted() {
+		f.Errorf("its copy is %+v, want %+v; the head is %+v", got, want, f.head(s))
 	}
 }
 
@@ -112,7 +109,6 @@ func shortLivedSnapshots(f *workspaces) {
 	}
 
 	for lifetime, change := range map[time.Duration]func(*v1alpha1.MountSnapshot){
-		0:              func(s *v1alpha1.MountSnapshot) { s.Spec.Temporary = true },
 		24 * time.Hour: func(s *v1alpha1.MountSnapshot) { s.Spec.TTLSeconds = 24 * 3600 },
 		retention.DependentRetention: func(s *v1alpha1.MountSnapshot) {
 			s.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: f.pod.Name, UID: f.pod.UID}}
@@ -121,8 +117,8 @@ func shortLivedSnapshots(f *workspaces) {
 		f.clock.SetTime(time.Now())
 		s := f.storedSnapshot(change)
 		f.clock.SetTime(s.CreationTimestamp.Time)
-		if f.retain(s); f.hasDir(s) != (lifetime > 0) {
-			f.Errorf("a snapshot that is retained for %v has data: %t", lifetime, f.hasDir(s))
+		if f.retain(s); !f.hasDir(s) {
+			f.Errorf("a snapshot that is retained for %v is purged at once", lifetime)
 		}
 		f.clock.Step(lifetime)
 		if f.must(f.sweep()); f.hasDir(s) {

@@ -6,99 +6,205 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/internal/controller/workers"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 )
 
 const (
 	waiting = v1alpha1.ReasonInProgress
 	failed  = v1alpha1.ReasonSnapshotFailed
-	noCopy  = v1alpha1.ReasonCopyNotFound
 )
 
 func testSnapshots(t *testing.T, api client.WithWatch) {
-	for name, test := range map[string]func(*fixture){
-		"a snapshot is stored, outlives its Pod and expires":    storedAndExpired,
-		"a mount that has no snapshots is a failure":            wrongTargets,
-		"the policy, the author and the Pod's UID are checked":  accessIsChecked,
-		"only a copy's user may take its snapshot":              onlyOwnCopies,
-		"a copy that is granted later is never requested":       copyIsReplaced,
-		"a snapshot waits for the status of its mount":          mountIsPending,
-		"a claim selects only the Pod that it owns":             claimSelectsPod,
-		"the status has the copy, its base and the Secret":      baseIsRecorded,
-		"a status that the API server refuses is a failure":     statusIsInvalid,
-		"a Pod that ends is a failure":                          podEnds,
-		"a terminating Pod may take and finish snapshots":       podTerminates,
-		"a later Pod of the same name is not used":              podIsRecreated,
-		"the agent's failure is final":                          agentFails,
-		"a user's stored bytes are limited":                     storedBytesAreLimited,
-		"requests beyond the limit wait":                        tooManyRequests,
-		"errors of the store are reported and retried":          storeFails,
-		"a full store is a failure":                             storeIsFull,
-		"a killed controller completes a snapshot":              func(f *fixture) { killedAtEachStep(f, stored()) },
-		"a killed controller cleans up after a failure":         func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Code: grant.CodeNoSpace}) },
-		"a killed controller deletes a snapshot before its end": func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Total: 1}) },
+	for name, test := range map[string]func(*workspaces){
+		"a snapshot is stored, outlives its workspace and expires": storedAndExpired,
+		"the policy and the author are checked":                    accessIsChecked,
+		"only a workspace's user may take its snapshot":            onlyOwnWorkspaces,
+		"the newest checkpoint is taken, after a final save":       newestIsTaken,
+		"the status names a Secret only if the base needs it":      baseIsRecorded,
+		"a status that the API server refuses is a failure":        statusIsInvalid,
+		"a user's stored bytes are limited":                        storedBytesAreLimited,
+		"a slow snapshot delays only those of its user":            slowSnapshot,
+		"errors of the store are reported and retried":             storeFails,
+		"a full store is a failure":                                storeIsFull,
+		"a killed controller completes a snapshot":                 func(f *workspaces) { killedAtEachStep(f, 1, v1alpha1.ReasonStored) },
+		"a killed controller cleans up after a failure":            func(f *workspaces) { killedAtEachStep(f, 2<<20, v1alpha1.ReasonLimitExceeded) },
 	} {
-		t.Run(name, func(t *testing.T) { test(newFixture(t, api)) })
+		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
 }
 
-func baseIsRecorded(f *fixture) {
-	m := grant.Mount{
-		Kind: grant.KindGit, Source: "https://example.org/app", Revision: strings.Repeat("a", 40), Target: "app", Mode: grant.CopyOnWrite,
-		Secret: secret.CopyName(string(f.pod.UID), "token"),
+// author returns an author who has every right.
+func author(name string) v1alpha1.Access {
+	return v1alpha1.Access{Author: &v1alpha1.Author{Name: name, Groups: []string{"system:masters"}}}
+}
+
+func (f *workspaces) snapshotAs(access v1alpha1.Access, w *v1alpha1.Workspace) *v1alpha1.MountSnapshot {
+	f.Helper()
+	return f.create(v1alpha1.MountSnapshotSpec{Access: access, Workspace: &v1alpha1.WorkspaceRef{Name: w.Name}, TTLSeconds: 3600})
+}
+
+// stall leaves a snapshot in progress, with a directory in which no pack can be stored.
+func (f *workspaces) stall(s *v1alpha1.MountSnapshot) {
+	f.Helper()
+	f.hook = func(_ storagetest.Op, name string, perform func() error) error {
+		if strings.HasSuffix(name, ".pack") {
+			return os.ErrDeadlineExceeded
+		}
+		return perform()
 	}
-	f.mount(m, "2")
-	s, report := f.createSnapshot("app"), stored()
-	f.expect(s, waiting, "agent")
-	f.mount(scratch(""), "1") // the entry is gone by the time of the result
-	report.Base = m.Base()
-	f.report(s, report)
-	f.expect(s, v1alpha1.ReasonStored, "")
-	want := v1alpha1.GitSource{URL: m.Source, Commit: m.Revision, SecretName: "token"}
-	if got := s.Status; *got.Base.Git != want || got.CopyID != "2" || got.CopySize.String() != "64Mi" || got.PodName != f.pod.Name {
-		f.Errorf("the status is %+v, with the base %+v", got, got.Base.Git)
+	f.expect(s, waiting, "retrying after an error")
+	f.hook = performAll
+}
+
+func accessIsChecked(f *workspaces) {
+	f.must(f.api.Create(f.Context(), &v1alpha1.MountPolicy{
+		ObjectMeta: metav1.ObjectMeta{Name: "red"},
+		Spec:       v1alpha1.MountPolicySpec{NamespaceSelector: metav1.LabelSelector{MatchLabels: map[string]string{"team": "red"}}},
+	}))
+	f.user = author("ada")
+	w := f.filled("16Mi")
+	for text, access := range map[string]v1alpha1.Access{
+		"absent does not exist":         {Policy: "absent"},
+		"does not select the namespace": {Policy: "red"},
+		"ada may not use":               {Author: &v1alpha1.Author{Name: "ada"}},
+	} {
+		s := f.snapshotAs(access, w)
+		f.expect(s, v1alpha1.ReasonPolicyDenied, text)
+		f.expectNothingLeft(s)
+	}
+	f.expectFiles(f.snapshotOf(w, ""), "file")
+	f.expectAudited(3, string(grant.CodePolicyDenied))
+	f.expectAudited(1, string(grant.CodePolicyDenied), "policy=default user=ada")
+}
+
+func onlyOwnWorkspaces(f *workspaces) {
+	all := map[string]v1alpha1.Access{"ada": author("ada"), "bob": author("bob"), "a service for ada": {User: "ada"}, "a service": {}}
+	for owner := range all {
+		f.user = all[owner]
+		w := f.filled("16Mi")
+		for name, access := range all {
+			if s := f.snapshotAs(access, w); name == owner {
+				f.expectFiles(s, "file")
+			} else {
+				f.expect(s, v1alpha1.ReasonPolicyDenied, "of another user")
+				f.expectNothingLeft(s)
+			}
+		}
 	}
 }
 
-func statusIsInvalid(f *fixture) {
-	s, report := f.createSnapshot("scratch"), stored()
-	f.expect(s, waiting, "agent")
-	report.Base = grant.Base{Kind: grant.KindGit, Source: "https://example.org/{app}", Revision: strings.Repeat("a", 40)}
-	f.report(s, report)
+func newestIsTaken(f *workspaces) {
+	const warning = "without any later changes on the node"
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	f.expect(f.snapshotOf(w, ""), notKept, "node-mounts save")
+	f.save(f.store.SeriesOf(w), "first", 1)
+	f.expect(f.snapshotOf(w, ""), v1alpha1.ReasonStored, warning)
+	f.deletePod(3600)
+	f.expectFiles(f.snapshotOf(w, ""), "first")
+
+	f.deletePod(0)
+	s := f.snapshotOf(w, "")
+	f.expect(s, waiting, "final save")
+	f.expectFiles(f.snapshotAt(w, f.head(w).Newest()), "first")
+	f.createPod(metav1.ObjectMeta{Name: f.pod.Name})
+	f.grant(v1alpha1.Mount{Target: "work"}.Resume(w))
+	f.expect(s, waiting, "final save")
+	f.save(f.store.SeriesOf(w), "last", 1)
+	f.release(w, "a")
+	if f.expectFiles(s, "last"); strings.Contains(s.ReadyCondition().Message, warning) {
+		f.Errorf("the condition is %+v", s.ReadyCondition())
+	}
+}
+
+// filledOnGit returns a workspace whose spec names a Secret. Its Git base is not stored if base is nil.
+func (f *workspaces) filledOnGit(base map[string]string) *v1alpha1.Workspace {
+	f.Helper()
+	w := f.createWorkspace("64Mi", onFirstURL, func(s *v1alpha1.WorkspaceSpec) { s.Git.SecretName = "token" })
+	f.sync(w)
+	history := checkpointstest.History{URL: firstURL, Commit: w.Spec.Git.Commit, Git: base, Turns: []checkpointstest.Turn{{}}}
+	_, err := history.Save(f.Context(), f.store.SeriesOf(w))
+	f.must(err)
+	return w
+}
+
+func baseIsRecorded(f *workspaces) {
+	for secretName, base := range map[string]map[string]string{"token": nil, "": {"README": "text"}} {
+		w := f.filledOnGit(base)
+		s := f.snapshotOf(w, "")
+		f.expect(s, v1alpha1.ReasonStored, "")
+		want := v1alpha1.GitSource{URL: firstURL, Commit: w.Spec.Git.Commit, SecretName: secretName}
+		if got := s.Status; *got.Base.Git != want || got.Base.Stored != (base != nil) || got.CopySize.String() != "64Mi" {
+			f.Errorf("the status is %+v, with the base %+v", got, got.Base.Git)
+		}
+	}
+}
+
+func statusIsInvalid(f *workspaces) {
+	w := f.filledOnGit(nil)
+	f.changeHead(w, func(head *records.Record) { head.Base.Source = "https://example.org/{app}" })
+	s := f.snapshotOf(w, "")
 	f.expect(s, failed, "status.base.git.url")
 	f.expectNothingLeft(s)
 }
 
-func storedAndExpired(f *fixture) {
-	s := f.createSnapshot("scratch")
-	f.expect(s, waiting, "waiting for the agent of the node node-a")
+func slowSnapshot(f *workspaces) {
+	w := f.filled("16Mi")
+	slow, next := f.snapshotOf(w, ""), f.snapshotOf(w, "")
+	f.user.User = "another"
+	others := f.snapshotOf(f.filled("16Mi"), "")
+	f.restart()
+	isCopying, resume, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	reportCopying := sync.OnceFunc(func() { close(isCopying) })
+	f.hook = func(_ storagetest.Op, name string, perform func() error) error {
+		if strings.Contains(name, w.Status.StoreID) && strings.HasSuffix(name, ".pack") {
+			reportCopying()
+			<-resume
+		}
+		return perform()
+	}
+	r := f.process().snapshots
+	go func() {
+		_, err := r.Reconcile(f.Context(), workers.RequestFor(slow))
+		ended <- err
+	}()
+	<-isCopying
+	f.expect(next, waiting, "another snapshot of this user")
+	f.expectFiles(others, "file")
+	close(resume)
+	f.must(<-ended)
+	f.expectFiles(slow, "file")
+	f.expectFiles(next, "file")
+}
+
+func storedAndExpired(f *workspaces) {
+	w := f.filled("16Mi")
+	s := f.snapshotAs(f.user, w)
+	f.expectFiles(s, "file")
 	for _, dir := range []string{f.volume.Root, filepath.Dir(f.dir(s)), f.dir(s)} {
 		if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o700 {
 			f.Errorf("%s: %v, %v", dir, info, err)
 		}
 	}
-	f.report(s, grant.SnapshotStatus{Written: 1, Total: 3})
-	if f.expect(s, waiting, "writing"); s.Status.WrittenBytes != 1 || s.Status.TotalBytes != 3 {
-		f.Errorf("the status is %+v", s.Status)
+	f.requestPurge(w)
+	if f.retain(w); f.hasDir(w) {
+		f.Fatal("the workspace is not purged")
 	}
-	f.report(s, stored())
-	f.expect(s, v1alpha1.ReasonStored, "")
-	if got := s.Status; got.Digest != stored().Digest || got.Size.String() != "51Mi" || got.Base.Summary != "empty" || got.PausedMilliseconds != 12 || f.isRequested(s) {
-		f.Errorf("the status is %+v; the request exists: %t", got, f.isRequested(s))
-	}
+	f.expectFiles(s, "file")
 
-	f.deletePod(0)
 	f.clock.SetTime(s.CreationTimestamp.Add(time.Hour - time.Second))
 	if result, err := f.settle(s); err != nil || result.RequeueAfter != time.Second || !f.hasDir(s) {
 		f.Fatalf("just before the TTL: %+v, %v", result, err)
@@ -113,84 +219,20 @@ func storedAndExpired(f *fixture) {
 	}
 }
 
-func wrongTargets(f *fixture) {
-	for target, want := range map[string]string{"absent": "no mount with the target", "home": "not a writable copy", "data": "sharedFolder has no snapshots"} {
-		s := f.createSnapshot(target)
-		f.expect(s, noCopy, want)
-		f.expectNothingLeft(s)
+func storeFails(f *workspaces) {
+	w, root := f.filled("16Mi"), f.volume.Root
+	resumed := f.snapshotOf(w, "")
+	f.hook = func(storagetest.Op, string, func() error) error { return os.ErrDeadlineExceeded }
+	f.expect(resumed, waiting, "the store is unavailable")
+	f.stall(resumed)
+	_, leftOver := f.writeChunk(f.store.SeriesOf(resumed), f.head(resumed), "of the failed attempt")
+	f.expectFiles(resumed, "file")
+	if _, err := os.Stat(filepath.Join(f.dir(resumed), "packs", leftOver[0].Name)); err == nil {
+		f.Error("the snapshot contains a second pack, which is not charged")
 	}
-}
 
-func podEnds(f *fixture) {
-	s := f.createSnapshot("scratch")
-	f.expect(s, waiting, "agent")
-	f.report(s, grant.SnapshotStatus{Written: 1, Total: 3})
-	f.pod.Status.Phase = corev1.PodSucceeded
-	f.must(f.api.Status().Update(f.Context(), f.pod))
-	f.expect(f.createSnapshot("scratch"), failed, "has finished")
-	f.expect(s, waiting, "writing")
-	f.deletePod(0)
-	f.expect(s, failed, "was deleted before")
-	f.expectNothingLeft(s)
-	f.expect(f.createSnapshot("scratch"), failed, "does not exist")
-}
-
-func podTerminates(f *fixture) {
-	s := f.createSnapshot("scratch")
-	f.expect(s, waiting, "agent")
-	f.deletePod(3600)
-	for _, s := range []*v1alpha1.MountSnapshot{s, f.createSnapshot("scratch")} {
-		f.expect(s, waiting, "agent")
-		f.report(s, stored())
-		f.expect(s, v1alpha1.ReasonStored, "")
-	}
-}
-
-func podIsRecreated(f *fixture) {
-	s := f.createSnapshot("scratch")
-	f.expect(s, waiting, "agent")
-	f.deletePod(0)
-	f.createPod(metav1.ObjectMeta{Name: f.pod.Name})
-	f.report(s, stored())
-	f.expect(s, failed, "was deleted before")
-	f.expectNothingLeft(s)
-}
-
-func agentFails(f *fixture) {
-	for code, reason := range map[grant.Code]string{grant.CodeNoSpace: v1alpha1.ReasonNoSpace, "not a code": failed, v1alpha1.ReasonStored: failed} {
-		s := f.createSnapshot("scratch")
-		f.expect(s, waiting, "agent")
-		f.report(s, grant.SnapshotStatus{Code: code, Message: "the cause"})
-		f.expect(s, reason, "the cause")
-		f.expectNothingLeft(s)
-		f.writeChunk(f.store.SeriesOf(s), records.Record{Number: 1}, "late")
-		f.must(f.sweep())
-		f.expectNothingLeft(s)
-	}
-}
-
-func tooManyRequests(f *fixture) {
-	var first *v1alpha1.MountSnapshot
-	for range grant.MaxSnapshotRequests {
-		first = f.createSnapshot("scratch")
-		f.expect(first, waiting, "agent")
-	}
-	last := f.createSnapshot("scratch")
-	f.expect(last, waiting, "other snapshots")
-	f.report(first, stored())
-	f.expect(first, v1alpha1.ReasonStored, "")
-	f.expect(last, waiting, "agent")
-}
-
-func storeFails(f *fixture) {
-	s, root := f.createSnapshot("scratch"), f.volume.Root
-	f.volume.Root = filepath.Join(root, "absent")
-	if f.expect(s, waiting, "the store is unavailable: creating its directory"); f.isRequested(s) {
-		f.Error("it is requested without a directory")
-	}
-	f.volume.Root = root
-	f.expect(s, waiting, "agent")
-
+	s := f.snapshotOf(w, "")
+	f.stall(s)
 	f.must(f.api.Delete(f.Context(), s))
 	f.volume.Root = filepath.Join(root, "absent")
 	if _, err := f.reconcile(s); err == nil {
@@ -200,11 +242,14 @@ func storeFails(f *fixture) {
 	_, err := f.reconcile(s)
 	f.must(err)
 	f.expectNothingLeft(s)
+	f.writeChunk(f.store.SeriesOf(s), records.Record{Number: 1}, "late")
+	f.must(f.sweep())
+	f.expectNothingLeft(s)
 }
 
-// The store is a tmpfs with one inode, in the mount namespace of a thread that ends with its goroutine. Other
+// The store is a tmpfs with few inodes, in the mount namespace of a thread that ends with its goroutine. Other
 // threads reach it through /proc.
-func storeIsFull(f *fixture) {
+func storeIsFull(f *workspaces) {
 	mounted, done := make(chan error), make(chan struct{})
 	defer close(done)
 	go func() {
@@ -214,21 +259,27 @@ func storeIsFull(f *fixture) {
 			err = syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, "")
 		}
 		if err == nil {
-			err = syscall.Mount("claim", f.volume.Root, "tmpfs", 0, "nr_inodes=1")
+			err = syscall.Mount("claim", f.volume.Root, "tmpfs", 0, "nr_inodes=32")
 		}
 		f.volume.Root = filepath.Join("/proc", strconv.Itoa(syscall.Gettid()), "root", f.volume.Root)
 		mounted <- err
 		<-done
 	}()
 	f.must(<-mounted)
-	f.expect(f.createSnapshot("scratch"), v1alpha1.ReasonNoSpace, "the shared volume is full")
+	w := f.filled("16Mi")
+	for err := error(nil); err == nil; {
+		_, err = os.MkdirTemp(f.volume.Root, "filler")
+	}
+	f.expect(f.snapshotOf(w, ""), v1alpha1.ReasonNoSpace, "the shared volume is full")
 }
 
 // killedAtEachStep takes a snapshot with a controller that is killed just before each of its writes, and at the
 // next attempt just after it. Then it deletes the snapshot.
-func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
-	s := f.createSnapshot("scratch")
-	kills, requests, wasRequested := 0, 0, false
+func killedAtEachStep(f *workspaces, fileSize int, reason string) {
+	w := f.filledLeaving(1 << 20)
+	f.save(f.store.SeriesOf(w), "file", fileSize)
+	s := f.snapshotAs(f.user, w)
+	kills := 0
 	f.write = func(send func() error) error {
 		if kills++; kills%2 == 0 {
 			f.must(send())
@@ -245,21 +296,12 @@ func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 		}()
 		<-ended
 		f.reload(s)
-		requested := f.isRequested(s)
-		switch {
-		case (requested || f.hasDir(s)) && (s.Status.StoreID == "" || s.Status.PodUID == "" || s.Status.CopyID == ""):
-			f.Fatalf("after %d kills, the request or the directory could leak: %+v", kills, s)
-		case requested && !wasRequested:
-			requests++
-			f.report(s, report)
-			before = -1
-		case wasRequested && !requested && !s.Done():
-			f.Fatalf("after %d kills, the request is removed before the result is recorded", kills)
+		if f.hasDir(s) && s.Annotations[v1alpha1.StoreIDAnnotation] == "" {
+			f.Fatalf("after %d kills, a restored object would be taken again: %+v", kills, s)
 		}
-		wasRequested = requested
 	}
-	if requests != 1 || s.Done() != report.Done() || f.isRequested(s) == report.Done() || f.hasDir(s) != (report.Code == "") {
-		f.Fatalf("requested %d times; the directory exists: %t; the status is %+v", requests, f.hasDir(s), s.Status)
+	if s.ReadyCondition().Reason != reason || f.hasDir(s) != (reason == v1alpha1.ReasonStored) {
+		f.Fatalf("the directory exists: %t; the status is %+v", f.hasDir(s), s.Status)
 	}
 	f.must(f.api.Delete(f.Context(), s))
 	if f.reload(s) {

@@ -79,8 +79,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"a snapshot is checked, and so is its origin":         snapshotIsChecked,
 		"a missing directory is never created again":          directoryIsMissing,
 		"an older directory is reported":                      directoryIsOlder,
-		"an unmounted one has snapshots, which it can fork":   snapshotIsMerged,
-		"a mounted one has snapshots, also if its Pod ends":   snapshotIsRequested,
+		"its snapshot is the base of another one":             snapshotIsMerged,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
@@ -319,11 +318,9 @@ func sizeIsCharged(f *workspaces) {
 		}
 	}
 	f.resize(second, "20Mi")
-	f.mount(scratch(f.user.UserID()), "1")
-	s := f.createAs(f.user)
-	if f.expect(s, waiting, "agent"); f.request(s).MaxBytes != 60<<20 {
-		f.Errorf("a snapshot gets %+v", f.request(s))
-	}
+	f.save(f.store.SeriesOf(first), "file", 1)
+	s := f.snapshotOf(first, "")
+	f.stall(s)
 	f.resize(second, "40Mi")
 	f.expectCondition(second, ready, waiting, "another snapshot")
 	f.must(f.api.Delete(f.Context(), s))
@@ -394,7 +391,7 @@ func nodeIsLost(f *workspaces) {
 	f.must(f.api.Update(f.Context(), f.node))
 	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "(writer a)")
 	f.expectEvents(v1alpha1.ReasonChangesLost)
-	f.expect(f.snapshotOf(w, "a"), noCopy, "no such save")
+	f.expect(f.snapshotOf(w, "a"), notKept, "no such save")
 	seen := f.expectPoll(w, expectsRecovery)
 	for _, writer := range []string{"a", "x", "y", "z"} {
 		f.save(f.store.SeriesOf(w).Recovered(writer), "late", 1)
@@ -501,55 +498,32 @@ func snapshotIsMerged(f *workspaces) {
 	f.revoke()
 	f.save(f.store.SeriesOf(w), "first", 1)
 	f.expect(s, waiting, "waiting for the node")
-	fork := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = &v1alpha1.SnapshotSource{Name: s.Name} })
-	f.expectCondition(fork, ready, v1alpha1.ReasonSnapshotNotReady, "")
+	derived := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = &v1alpha1.SnapshotSource{Name: s.Name} })
+	f.expectCondition(derived, ready, v1alpha1.ReasonSnapshotNotReady, "")
 	f.release(w, "a")
 	f.expectFiles(s, "first")
 
 	owner := f.user
 	f.user.User = "another"
 	f.expect(f.snapshotOf(w, ""), v1alpha1.ReasonPolicyDenied, "of another user")
-	stolen := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = fork.Spec.Snapshot })
+	stolen := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = derived.Spec.Snapshot })
 	f.expectCondition(stolen, ready, v1alpha1.ReasonPolicyDenied, "with the snapshot")
 	f.user = owner
 
-	f.open(fork, "b")
+	f.open(derived, "b")
 	f.must(f.api.Delete(f.Context(), s))
 	f.must(f.sweep(s))
 	f.clock.Step(retentionTime)
-	f.save(f.store.SeriesOf(fork), "second", 600<<10)
-	f.release(fork, "b")
-	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ContentRef() || fork.StoredBytes() != 3*16<<20+s.StoredBytes() {
-		f.Fatalf("the fork has %+v", fork.Status)
+	f.save(f.store.SeriesOf(derived), "second", 600<<10)
+	f.release(derived, "b")
+	if f.sync(derived); f.hasDir(s) || derived.Status.Snapshot.Ref != s.ContentRef() || derived.StoredBytes() != 3*16<<20+s.StoredBytes() {
+		f.Fatalf("the derived workspace has %+v", derived.Status)
 	}
-	f.expectFiles(f.snapshotOf(fork, ""), "first", "second")
-	tooLarge := f.snapshotOf(fork, "")
+	f.expectFiles(f.snapshotOf(derived, ""), "first", "second")
+	tooLarge := f.snapshotOf(derived, "")
 	f.expect(tooLarge, v1alpha1.ReasonLimitExceeded, "does not fit")
 	f.expectNothingLeft(tooLarge)
 
 	f.must(os.Truncate(filepath.Join(f.dir(w), "packs", f.head(w).Packs[0].Name), 10))
 	f.expect(f.snapshotOf(w, ""), failed, "damaged")
-}
-
-func snapshotIsRequested(f *workspaces) {
-	w := f.createWorkspace("")
-	f.open(w, "a")
-	first, second := f.snapshotOf(w, ""), f.snapshotOf(w, "")
-	if f.expect(first, waiting, "agent"); f.request(first) != (grant.SnapshotRequest{Target: "work", Copy: "a"}) {
-		f.Fatalf("the request is %+v", f.request(first))
-	}
-	f.report(first, stored())
-	f.expect(first, v1alpha1.ReasonStored, "")
-	f.deletePod(3600)
-	f.expect(second, waiting, "agent")
-	f.report(second, grant.SnapshotStatus{Code: grant.CodeSnapshotFailed})
-	f.expect(second, waiting, "final save")
-	_, unreported := f.writeChunk(f.store.SeriesOf(second), f.head(second), "unreported")
-	f.deletePod(0)
-	f.save(f.store.SeriesOf(w), "last", 1)
-	f.release(w, "a")
-	f.expectFiles(second, "last")
-	if _, err := os.Stat(filepath.Join(f.dir(second), "packs", unreported[0].Name)); err == nil {
-		f.Error("the snapshot has a second pack, which is not charged")
-	}
 }

@@ -22,7 +22,7 @@ spec:
     - {target: volume, persistentVolumeClaim: {claimName: a, subPath: b}}
     - {target: secret, secret: {name: a, defaultMode: 256}}
     - {target: data, sharedFolder: {path: data}}
-    - {target: fork, snapshot: {name: a, secretName: git}}
+    - {target: copy, snapshot: {name: a, secretName: git}}
     - {target: work, workspace: {name: a}}
 status:
   conditions:
@@ -57,7 +57,7 @@ spec:
           idleTTLSeconds: 86400
           history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
     - {target: image, workspace: {name: from-image, template: {image: {reference: example.org/a}}}}
-    - {target: fork, workspace: {name: from-snapshot, template: {snapshot: {name: a, secretName: git}}}}
+    - {target: copy, workspace: {name: from-snapshot, template: {snapshot: {name: a, secretName: git}}}}
     - {target: empty, workspace: {name: from-nothing, template: {empty: {}}}}
 status:
   workspaces: [{name: from-git, target: git, appliedTemplate: a, awaitedRecord: 1, writer: a, totalBytes: 1, writtenBytes: 1}]
@@ -76,20 +76,15 @@ kind: MountSnapshot
 spec:
   policy: default
   user: mallory
-  pod: {name: POD, uid: a}
-  target: scratch
+  workspace: {name: a}
   ttlSeconds: 86400
 status:
   conditions:
     - {type: Ready, status: "True", reason: Stored, message: a, observedGeneration: 1, lastTransitionTime: "2026-01-01T00:00:00Z"}
-  podName: POD
-  podUID: a
-  copyID: a
   copySize: 1Gi
   size: 1Ki
   totalBytes: 1
   writtenBytes: 1
-  pausedMilliseconds: 1
   diskBytes: 1
   storeID: a
   check: {time: "2026-01-01T00:00:00Z", request: a}
@@ -100,8 +95,7 @@ status:
 ---
 kind: MountSnapshot
 spec:
-  pod: {sandboxClaim: a}
-  target: scratch
+  workspace: {name: a}
 status:
   objectUID: a
   base: {summary: a, image: {reference: example.org/a}}
