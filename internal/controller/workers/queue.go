@@ -38,12 +38,15 @@ const (
 	maxYield = 5 * time.Second
 )
 
-// Queue is the queue of one reconciler. Namespaces take turns in it, and so do the users of each namespace.
+// Queue is the queue of one reconciler. Namespaces take turns in it, and so do the users of each namespace. One
+// user occupies at most half of its workers.
 type Queue struct {
 	name             string
 	requests         requestQueue
 	soon, eventually backlog
 	needed           []informers.Set
+	userOf           func(ctrl.Request) string
+	shares           shares
 }
 
 type (
@@ -58,6 +61,7 @@ func NewQueue(name string, userOf func(ctrl.Request) string, needed ...informers
 	limiter := workqueue.NewTypedItemExponentialFailureRateLimiter[ctrl.Request](5*time.Millisecond, 30*time.Second)
 	return &Queue{
 		name: name, needed: needed, requests: access.NewFairQueue(name, limiter, userOf),
+		userOf: userOf, shares: shares{running: map[user]int{}, waiting: map[user][]ctrl.Request{}},
 		soon:       workqueue.NewTypedDelayingQueue[ctrl.Request](),
 		eventually: workqueue.NewTypedDelayingQueue[ctrl.Request](),
 	}
@@ -77,6 +81,7 @@ func (q *Queue) AddEventually(req ctrl.Request) { q.eventually.Add(req) }
 
 // Builder returns the builder of a controller that serves the queue with count workers. Finish it with [Queue.Complete].
 func (q *Queue) Builder(mgr ctrl.Manager, count int) *builder.Builder {
+	q.shares.limit = max(count/2, 1)
 	options := controller.Options{
 		MaxConcurrentReconciles: count,
 		NewQueue:                func(string, workqueue.TypedRateLimiter[ctrl.Request]) requestQueue { return q.requests },
@@ -96,12 +101,26 @@ func (q *Queue) Complete(b *builder.Builder, r reconcile.Reconciler) error {
 		if q.awaitsList(req.Namespace) {
 			return postponed.Reconcile(ctx, req)
 		}
-		return r.Reconcile(ctx, req)
+		return q.reconcileWithinShare(ctx, r, req)
 	}))
 	if err != nil {
 		return fmt.Errorf("setting up the reconciler %q: %w", q.name, err)
 	}
 	return nil
+}
+
+// reconcileWithinShare calls r, or frees the worker and postpones the request until another one of its user has ended.
+func (q *Queue) reconcileWithinShare(ctx context.Context, r reconcile.Reconciler, req ctrl.Request) (ctrl.Result, error) {
+	who := user{namespace: req.Namespace, name: q.userOf(req)}
+	if !q.shares.start(who, req) {
+		return ctrl.Result{}, nil
+	}
+	defer func() {
+		for _, resumed := range q.shares.finish(who) {
+			q.Add(resumed)
+		}
+	}()
+	return r.Reconcile(ctx, req)
 }
 
 func (q *Queue) awaitsList(namespace string) bool {
@@ -111,7 +130,7 @@ func (q *Queue) awaitsList(namespace string) bool {
 // feed moves the requests of a backlog into the queue, one at a time, until ctx is canceled.
 func (q *Queue) feed(ctx context.Context, from backlog, interval time.Duration) {
 	context.AfterFunc(ctx, from.ShutDown)
-	isEmpty := func(context.Context) (bool, error) { return q.requests.Len() == 0, nil }
+	isEmpty := func(context.Context) (bool, error) { return q.requests.Len() == 0 && !q.shares.anyWaiting(), nil }
 	for {
 		req, isShutDown := from.Get()
 		if isShutDown {

@@ -1,12 +1,16 @@
 package workers
 
 import (
+	"context"
 	"fmt"
+	"path"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/datalayer/node-mounts/test/await"
 )
@@ -36,6 +40,53 @@ func TestBacklogYieldsToARequestButDoesNotStarve(t *testing.T) {
 		}
 		if slices.Index(order, "urgent") != 1 || len(slices.Compact(slices.Sorted(slices.Values(order)))) != background+1 {
 			t.Errorf("the order is %v", order)
+		}
+	})
+}
+
+func TestSlowRequestsOfOneUserLeaveWorkersToOthersAndAllRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var areDeleted atomic.Bool
+		q := NewQueue("", func(req ctrl.Request) string {
+			if areDeleted.Load() {
+				return ""
+			}
+			return path.Dir(req.Name)
+		})
+		defer q.requests.ShutDown()
+		defer q.soon.ShutDown()
+		defer q.eventually.ShutDown()
+		q.Builder(nil, Count)
+		var finished atomic.Int32
+		resume := make(chan struct{})
+		r := reconcile.Func(func(_ context.Context, req ctrl.Request) (ctrl.Result, error) {
+			if path.Dir(req.Name) == "slow" {
+				<-resume
+			}
+			finished.Add(1)
+			return ctrl.Result{}, nil
+		})
+		for range Count {
+			go func() {
+				for req, isShutDown := q.requests.Get(); !isShutDown; req, isShutDown = q.requests.Get() {
+					_, _ = q.reconcileWithinShare(t.Context(), r, req) // r never fails
+					q.requests.Done(req)
+				}
+			}()
+		}
+		const slow = 3 * Count
+		for i := range slow {
+			q.Add(Request("default", fmt.Sprint("slow/", i)))
+		}
+		synctest.Wait()
+		q.Add(Request("default", "ada/work"))
+		if synctest.Wait(); finished.Load() != 1 {
+			t.Error("another user's request waits")
+		}
+		areDeleted.Store(true)
+		close(resume)
+		if synctest.Wait(); finished.Load() != slow+1 {
+			t.Errorf("%d requests have run, want %d", finished.Load(), slow+1)
 		}
 	})
 }
