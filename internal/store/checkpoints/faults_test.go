@@ -340,7 +340,8 @@ func TestRandomSavesRewindsAndDropsWithFaultsKeepTheBoundAndEveryCheckpoint(t *t
 			seed := rand.Uint64()
 			t.Logf("the seed is %d", seed)
 			m := &model{workspace: newWorkspaceIn(t, c.storage), medium: c.medium, random: rand.New(rand.NewPCG(seed, 0)), content: files{}}
-			m.withLimits(size, size) // which has room for a pin
+			// The budget has room for a pin. The larger size is for the records, whose share is far higher than in a real workspace.
+			m.withLimits(size*5/4, size)
 			m.strays = map[string]bool{}
 			for range c.steps {
 				m.step()
@@ -351,7 +352,7 @@ func TestRandomSavesRewindsAndDropsWithFaultsKeepTheBoundAndEveryCheckpoint(t *t
 			m.wantIntact()
 			m.saveFull("last")
 			wantNoLeftovers(t, m.series)
-			t.Logf("%d saves have succeeded, and the directory has held up to %.2f times the size", m.saves, float64(m.peak)/size)
+			t.Logf("%d saves have succeeded, and the directory has held up to %.2f times the size", m.saves, float64(m.peak)/float64(m.writer.Size))
 		})
 	}
 }
