@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -128,8 +129,15 @@ func replaceContent(t *testing.T, dir string, count int, create func(path string
 	}
 }
 
+// lowerBudget gives the history a budget that a few saves exceed, and returns the most that the store may then hold.
+func lowerBudget(n *agenttest.Node, m grant.Mount) (bound int64) {
+	budget := m.Size / 16
+	changeRecord(n, workspaceRef, func(head *records.Record) { head.Object.HistoryBudget = budget })
+	return grant.StoreFactor*m.Size + budget
+}
+
 //soak:also saves
-func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T) {
+func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSizeAndTheBudget(t *testing.T) {
 	t.Parallel()
 	for name, create := range waysToInflateASave() {
 		t.Run(name, func(t *testing.T) {
@@ -148,7 +156,7 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T)
 			if name == "empty directories" { // they are slow to create, and a round stores only one MB
 				rounds = soak.Size(1, 60)
 			}
-			peak := volume.watch()
+			bound, peak := lowerBudget(n, m), volume.watch()
 			for round := range rounds {
 				mustMount(p, m)
 				replaceContent(t, dir, count, create)
@@ -158,7 +166,7 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T)
 					mustSave(p, "w")
 				}
 			}
-			if peak() > 3*m.Size {
+			if peak() > bound {
 				t.Errorf("a workspace of %d bytes has taken %d in the store", m.Size, peak())
 			}
 			mustMount(p, m)

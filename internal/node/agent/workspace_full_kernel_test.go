@@ -72,6 +72,7 @@ func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 			n := newCopyNode(t)
 			rounds := soak.Size(1, 20)
 			p, next, m := n.RunningPod("a"), copyNodeBeside(t, n).RunningPod("b"), workspaceOf(n, scratch("w"))
+			bound := lowerBudget(n, m)
 			mustMount(p, m)
 			var first int64
 			for round := range rounds {
@@ -88,7 +89,7 @@ func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 				}
 				mustResumeElsewhere(p, next, m)
 				p, next = next, p
-				if stored := allocatedIn(t, storeDir(n, workspaceRef)+"/*"); stored > 3*m.Size {
+				if stored := allocatedIn(t, storeDir(n, workspaceRef)+"/*"); stored > bound {
 					t.Fatalf("round %d takes %d bytes on the shared volume", round, stored)
 				}
 				used := headOf(n).Newest().Used

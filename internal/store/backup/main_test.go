@@ -108,7 +108,7 @@ func openWorkspace(t testing.TB, store storage.Storage, d backup.Directory, size
 // newWorkspace returns one that is so small that a few saves make it prune.
 func newWorkspace(t testing.TB, store storage.Storage) *workspace {
 	t.Helper()
-	return openWorkspace(t, store, createDirectory(t, store, "id", records.Object{Kind: records.KindWorkspace, Name: "app"}), 256<<10)
+	return openWorkspace(t, store, createDirectory(t, store, "id", records.Object{Kind: records.KindWorkspace, Name: "app", HistoryBudget: 64 << 10}), 256<<10)
 }
 
 func (w *workspace) update(change func(*records.Record)) {
