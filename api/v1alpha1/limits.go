@@ -35,8 +35,8 @@ type Totals struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Holders *int32 `json:"holders,omitempty"`
-	// stored is the size of the snapshots, and three times that of each workspace, with its base and its recovered
-	// changes. Retained data counts until it is purged.
+	// stored is the size of the snapshots, and three times that of each workspace, with its history's budget, its base
+	// and its recovered changes. Retained data counts until it is purged.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless

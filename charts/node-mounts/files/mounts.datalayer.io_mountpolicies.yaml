@@ -463,8 +463,8 @@ spec:
                     type: integer
                   stored:
                     description: |-
-                      stored is the size of the snapshots, and three times that of each workspace, with its base and its recovered
-                      changes. Retained data counts until it is purged.
+                      stored is the size of the snapshots, and three times that of each workspace, with its history's budget, its base
+                      and its recovered changes. Retained data counts until it is purged.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:

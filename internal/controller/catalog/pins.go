@@ -163,6 +163,9 @@ func (c *Catalog) AddPin(ctx context.Context, series records.Series, head *recor
 
 // CheckPins returns records.ErrPinLimit unless the pinned checkpoints of a record fit its history's budget.
 func (c *Catalog) CheckPins(ctx context.Context, series records.Series, proposed records.Record) error {
+	if !checkpoints.MustMeasurePins(proposed) { // the usual fork waits for no other reader's memory
+		return nil
+	}
 	release, err := c.IndexMemory.Acquire(proposed)
 	if err != nil {
 		return err

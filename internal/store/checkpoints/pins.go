@@ -15,16 +15,21 @@ import (
 //
 // Errors: records.ErrPinLimit, and records.ErrConflict if a prune has interfered.
 func CheckPins(ctx context.Context, series records.Series, proposed records.Record) error {
-	l := limitsOf(proposed.Object, proposed.Object.Size)
-	all := totalsOf(proposed.Packs)
-	if len(proposed.Pins) == 0 || l.checkPinned(pack.Usage{Bytes: all.Bytes, Chunks: all.Chunks}) == nil {
+	if !MustMeasurePins(proposed) {
 		return nil
 	}
 	pinned, err := measurePins(ctx, series, proposed)
 	if err != nil {
 		return fmt.Errorf("measuring the pinned checkpoints: %w", err)
 	}
-	return l.checkPinned(pinned)
+	return limitsOf(proposed.Object, proposed.Object.Size).checkPinned(pinned)
+}
+
+// MustMeasurePins reports whether [CheckPins] reads the store, because the record alone does not show that the pins fit.
+func MustMeasurePins(proposed records.Record) bool {
+	all := totalsOf(proposed.Packs)
+	excess := limitsOf(proposed.Object, proposed.Object.Size).checkPinned(pack.Usage{Bytes: all.Bytes, Chunks: all.Chunks})
+	return len(proposed.Pins) > 0 && excess != nil
 }
 
 func (l limits) checkPinned(pinned pack.Usage) error {
