@@ -37,8 +37,8 @@ type Identity struct {
 // IsCopy reports whether the mount shows a writable copy.
 func (id Identity) IsCopy() bool { return id.Mode == grant.CopyOnWrite }
 
-// MayHaveStoredBase reports whether the mount is a workspace or a fork of a commit. It needs neither the Git server nor
-// its Secret once the store has that commit.
+// MayHaveStoredBase reports whether the mount is a workspace or a copy of a snapshot, and its base is a commit.
+// It needs neither the Git server nor its Secret once the store has that commit.
 func (id Identity) MayHaveStoredBase() bool {
 	startsFromStore := id.Workspace != "" || id.Snapshot != ""
 	return id.Kind == grant.KindGit && startsFromStore

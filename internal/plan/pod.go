@@ -23,8 +23,6 @@ type Pod struct {
 	GracePeriod time.Duration
 	// Grant and Ready are the values of the grant and ready annotations, or nil if absent.
 	Grant, Ready *string
-	// SnapshotRequests and SnapshotStatus are the values of those annotations, or nil if absent.
-	SnapshotRequests, SnapshotStatus *string
 	// SaveRequests and WorkspaceReports are the values of those annotations, or nil if absent.
 	SaveRequests, WorkspaceReports *string
 	// Discards and HolderProblems are the values of those annotations, or nil if absent.

@@ -81,7 +81,7 @@ func readImageConfig() (config rootfs.Config, err error) {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return config, cmdline.WithHint(fmt.Errorf("the mount %s is not a writable copy of an image, or has lost its %s", rootfs.Target, rootfs.ConfigName),
-			"mount a workspace, a copy or a fork of an image there. If a command has deleted that file, rewind, or continue in another Pod")
+			"mount a workspace or a copy of an image there. If a command has deleted that file, rewind, or continue in another Pod")
 	}
 	if err == nil {
 		err = json.Unmarshal(text, &config)

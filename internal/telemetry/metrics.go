@@ -133,7 +133,7 @@ func Metrics() []Info {
 		{volumeInodes, gauge, "Number of inodes of a shared volume. Absent if the filesystem reports none.", []string{"volume"}},
 		{volumeFreeInodes, gauge, "Number of free inodes of a shared volume. Absent if the filesystem reports none.", []string{"volume"}},
 		{cowBudget, gauge, "Disk space that the node's writable copies may reserve: what they have, and what the disk can still give. Absent if copies are not enabled.", nil},
-		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked snapshots that they use.", nil},
+		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked layers that they use.", nil},
 		{workspaceOperations, counter, "Total number of saves, restores and resumes of workspaces, by success or failure. A resume needs no restore, because the node has kept its copy.", []string{"operation", "result"}},
 		{workspaceUnsaved, gauge, "Time since a save found the oldest change to a workspace that is still not stored, or 0.", nil},
 		{workspaceFinalSaves, gauge, "Number of unmounted workspaces that the node has not saved and released yet. Removing the node would lose their changes.", nil},

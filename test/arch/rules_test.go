@@ -251,8 +251,8 @@ func agentWithoutClient(s source) []string {
 }
 
 // mounterContract matches the names in package delivery that are common to all mounters.
-var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Recover.*|Host|Fetcher|Used|Retention|BusyError|Copy|Snapshotter|Grant|Credential|Mount|Attachment|` +
-	`Explain|ExplainSnapshot|Backoff|ErrShared|ErrCutOffDelayed|ErrCopyWritable|WarningPrefix)\z`)
+var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Recover.*|Host|Fetcher|Used|Retention|BusyError|Copy|Grant|Credential|Mount|Attachment|` +
+	`Explain|ExplainSave|Backoff|ErrShared|ErrCutOffDelayed|ErrCopyWritable|WarningPrefix)\z`)
 
 func agentWithoutMounters(s source) []string {
 	const sources = modulePath + "/internal/node/source"
@@ -273,7 +273,7 @@ func agentWithoutMounters(s source) []string {
 var kindNames = regexp.MustCompile(`\A(Kind[A-Z].*|CopyOnWrite)\z`)
 
 func withoutKinds(s source) (found []string) {
-	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/copy/overlay", "internal/node/source/snapshot", "internal/node/copy/workspace/stored") ||
+	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/copy/overlay", "internal/node/copy/unpacked", "internal/node/copy/workspace/stored") ||
 		path.Dir(s.path) == "internal/node/copy/workspace" ||
 		path.Dir(s.path) == "internal/node/agent" || s.path == "internal/node/source/delivery/overlay.go"
 	if s.test() || !covered {
@@ -296,7 +296,7 @@ func withoutStore(s source) []string {
 		sources = modulePath + "/internal/node/source"
 		formats = modulePath + "/internal/store"
 	)
-	forbidden := []string{modulePath + "/internal/contract/storedir", sources + "/store", sources + "/snapshot"}
+	forbidden := []string{modulePath + "/internal/contract/storedir", sources + "/store", modulePath + "/internal/node/copy/unpacked"}
 	switch {
 	case s.test():
 		return nil

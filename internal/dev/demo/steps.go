@@ -36,9 +36,10 @@ func (n *node) runSteps(ctx context.Context, text *printer, report *Report) erro
 		{"Change the grant: make the home folder read-only and revoke the dataset", n.stepChange},
 		{"Grant one valid mount and three invalid ones", n.stepRefuse},
 		{"Grant a folder on a user's laptop, through a relay", n.stepShare},
-		{"Grant writable copies, take a snapshot, and fork it into a second sandbox", n.stepCopy},
+		{"Grant a writable copy of the dataset, and an empty one", n.stepCopy},
 		{"Work in a workspace, delete its Pod, and continue in another", n.stepWorkspace},
 		{"Delete a file of the workspace, and rewind", n.stepRewind},
+		{"Try two ideas in forks of the workspace, and promote the winner", n.stepFork},
 		{"Revoke everything", n.stepRevoke},
 		{"Delete the Pod", n.stepDelete},
 	} {

@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -12,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 )
 
 const (
@@ -33,22 +35,32 @@ func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
 		return err
 	}
 	notes := sandboxPath("work/notes.txt")
-	err := n.withWorkspace(ctx, s, "monday", "e41b7c36-9a52-4d07-8c1f-2b6d90f3a751", func(box *sandbox) {
+	err := n.withWorkspace(ctx, s, workspaceRef, "monday", "e41b7c36-9a52-4d07-8c1f-2b6d90f3a751", func(box *sandbox) {
 		s.try("writing work/notes.txt", box.WriteFile(notes, []byte(notesText), 0o644), nil)
 	})
 	if err != nil {
 		return err
 	}
-	head, err := dir.Series().Head(ctx)
-	for !head.Released && sleep(ctx, 5*time.Millisecond) == nil {
-		head, err = dir.Series().Head(ctx)
-	}
-	isSaved := err == nil && head.Released && head.Newest().Exists()
+	head, err := awaitRelease(ctx, dir)
+	isSaved := err == nil && head.Newest().Exists()
 	s.add("the Pod is deleted, and has saved", fmt.Sprintf("%d bytes on the shared volume", head.Newest().Added), isSaved)
-	return n.withWorkspace(ctx, s, "tuesday", "92d8f0a4-3c67-4b15-a0e9-5f7c1d4b8e63", func(box *sandbox) {
+	return n.withWorkspace(ctx, s, workspaceRef, "tuesday", "92d8f0a4-3c67-4b15-a0e9-5f7c1d4b8e63", func(box *sandbox) {
 		got, err := box.ReadFile(notes)
 		s.add("it reads work/notes.txt", string(got), err == nil && string(got) == notesText)
 	})
+}
+
+// awaitRelease returns the record that follows a workspace's final save.
+func awaitRelease(ctx context.Context, dir recordstest.Dir) (records.Record, error) {
+	for {
+		head, err := dir.Series().Head(ctx)
+		if err != nil || head.Released {
+			return head, err
+		}
+		if err := sleep(ctx, 5*time.Millisecond); err != nil {
+			return head, err
+		}
+	}
 }
 
 // stepRewind continues stepWorkspace. It deletes the file, and gets it back while the Pod runs.
@@ -66,7 +78,7 @@ func (n *node) stepRewind(ctx context.Context, s *Step) error {
 	}
 	before := head.Newest().Number
 	notes := sandboxPath("work/notes.txt")
-	return n.withWorkspace(ctx, s, "wednesday", "5b3e9d17-8f24-4a6c-b7d0-1c9a4e6f2853", func(box *sandbox) {
+	return n.withWorkspace(ctx, s, workspaceRef, "wednesday", "5b3e9d17-8f24-4a6c-b7d0-1c9a4e6f2853", func(box *sandbox) {
 		s.try("deleting work/notes.txt", box.Remove(notes), nil)
 		rewind, err := n.rewind(ctx, box, before)
 		s.try(fmt.Sprint("rewinding to the checkpoint ", before), err, nil)
@@ -76,13 +88,18 @@ func (n *node) stepRewind(ctx context.Context, s *Step) error {
 	})
 }
 
-// rewind acts as the workspace controller. It commits the request, names its record on the Pod, and waits for its report.
+// rewind acts as the workspace controller. It commits the request, and waits for its result.
 func (n *node) rewind(ctx context.Context, box *sandbox, target int64) (records.Rewind, error) {
-	dir := n.inStore(workspaceRef)
-	head, err := dir.RequestRewind(ctx, target)
+	head, err := n.inStore(workspaceRef).RequestRewind(ctx, target)
 	if err != nil {
 		return records.Rewind{}, err
 	}
+	return n.awaitRewind(ctx, box, head)
+}
+
+// awaitRewind names a record with a pending rewind or promotion on the Pod, and waits for the agent's report.
+func (n *node) awaitRewind(ctx context.Context, box *sandbox, head records.Record) (records.Rewind, error) {
+	dir := n.inStore(workspaceRef)
 	pods := n.client.CoreV1().Pods(namespace)
 	requests := grant.SaveRequests{head.Writer.ID: {Record: head.Number}}
 	patch := fmt.Appendf(nil, `{"metadata":{"annotations":{%q:%q}}}`, n.names.SaveRequests, *requests.Encode())
@@ -100,13 +117,13 @@ func (n *node) rewind(ctx context.Context, box *sandbox, target int64) (records.
 	return records.Rewind{}, err
 }
 
-// withWorkspace starts a Pod, mounts the workspace, calls use, and deletes the Pod.
-func (n *node) withWorkspace(ctx context.Context, s *Step, name, uid string, use func(*sandbox)) error {
+// withWorkspace starts a Pod, mounts the workspace "NAME@ID", calls use, and deletes the Pod.
+func (n *node) withWorkspace(ctx context.Context, s *Step, ref, name, uid string, use func(*sandbox)) error {
 	box, err := n.startPod(ctx, name, uid)
 	if err != nil {
 		return err
 	}
-	work := grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Size: grant.MinSize, Workspace: workspaceRef}
+	work := grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Size: grant.MinSize, Workspace: ref}
 	req, err := n.writer.Grant(ctx, client.PodRef{Namespace: namespace, Name: name}, work)
 	if err != nil {
 		return err
@@ -115,7 +132,8 @@ func (n *node) withWorkspace(ctx context.Context, s *Step, name, uid string, use
 	if err != nil {
 		return err
 	}
-	if s.addStatus("the Pod "+name+" mounts the workspace", st) {
+	workspace, _, _ := strings.Cut(ref, "@")
+	if s.addStatus("the Pod "+name+" mounts the workspace "+workspace, st) {
 		use(box)
 	}
 	return n.deletePod(ctx, box)

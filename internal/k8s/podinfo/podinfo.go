@@ -38,8 +38,6 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		HostUsers:       ptr.Deref(p.Spec.HostUsers, true),
 		ServiceAccount:  p.Spec.ServiceAccountName,
 
-		SnapshotRequests: Annotation(p, names.SnapshotRequests),
-		SnapshotStatus:   Annotation(p, names.SnapshotStatus),
 		SaveRequests:     Annotation(p, names.SaveRequests),
 		WorkspaceReports: Annotation(p, names.WorkspaceReports),
 		HolderProblems:   Annotation(p, names.HolderProblems),
@@ -197,7 +195,7 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		Status: StripStatus(p.Status),
 	}
 	for _, name := range []string{
-		names.Mounts, names.Ready, names.Discards, names.SnapshotRequests, names.SnapshotStatus, names.SaveRequests, names.WorkspaceReports,
+		names.Mounts, names.Ready, names.Discards, names.SaveRequests, names.WorkspaceReports,
 		names.HolderProblems, names.Reserve,
 		corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume),
 	} {

@@ -12,7 +12,7 @@
 //  5. Have a delivery.Mounter create each missing mount (jobs.go), and attach it (attach.go).
 //  6. Verify that the containers see the mounts (verify.go).
 //  7. Write the status (status.go), unless a mount is still pending (pending.go).
-//  8. Start the requested snapshots and report on them (snapshots.go).
+//  8. Start the requested saves and report on them (saves.go).
 //  9. Release the holders that the Pod no longer uses (retain.go).
 //
 // The status file in the tree, which containers wait on, is updated along the way (status_file.go).

@@ -40,10 +40,8 @@ type API interface {
 	// WriteStatus sets the ready annotation, or removes it if ready is nil. It returns ErrConflict
 	// if pod is outdated, and ErrPodNotFound if it has been deleted.
 	WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error
-	// WriteSnapshotStatus sets the snapshot status annotation, or removes it if value is nil. It returns
+	// WriteWorkspaceReports sets the annotation with the reports on workspaces, or removes it if value is nil. It returns
 	// ErrPodNotFound if the Pod has been deleted.
-	WriteSnapshotStatus(ctx context.Context, pod plan.Pod, value *string) error
-	// WriteWorkspaceReports is like WriteSnapshotStatus for the annotation with the reports on workspaces.
 	WriteWorkspaceReports(ctx context.Context, pod plan.Pod, value *string) error
 	// Enqueue requests a reconcile of the Pod.
 	Enqueue(uid string)

@@ -218,5 +218,4 @@ func (emptyAPI) WriteWorkspaceReports(context.Context, plan.Pod, *string) error 
 	return ErrPodNotFound
 }
 
-func (emptyAPI) WriteSnapshotStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
-func (emptyAPI) Enqueue(string)                                               {}
+func (emptyAPI) Enqueue(string) {}

@@ -33,8 +33,6 @@ type podState struct {
 	// treeSeenBy holds the IDs of the running containers that are known not to have started before the
 	// tree was published.
 	treeSeenBy []string
-	// snapshots holds the job of each requested snapshot, by "NAME@ID".
-	snapshots map[string]*snapshotJob
 	// saves holds the last requested save of each workspace, by the ID of its copy.
 	saves map[string]*saveJob
 	// entries are the entries of the last readable grant annotation. The status file is built from them.
@@ -88,7 +86,6 @@ func newPodState(uid, bootID string, trees *tree.Node) *podState {
 		ref:         plan.Ref{UID: uid},
 		tree:        trees.Tree(uid),
 		journal:     journalState{bootID: bootID},
-		snapshots:   map[string]*snapshotJob{},
 		saves:       map[string]*saveJob{},
 		jobFinished: make(chan struct{}, 1),
 	}

@@ -91,9 +91,8 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	}
 	requeueAfter = earliest(requeueAfter, reserveRetry)
 	requeueAfter = earliest(requeueAfter, s.held.recheckInterval())
-	snapshotErr := r.reconcileSnapshots(ctx)
 	reportAfter, workspaceErr := r.reconcileWorkspaces(ctx)
-	return earliest(requeueAfter, reportAfter), errors.Join(err, snapshotErr, workspaceErr)
+	return earliest(requeueAfter, reportAfter), errors.Join(err, workspaceErr)
 }
 
 // needsAgent reports whether the agent has anything to do for a Pod of which it has no state yet.

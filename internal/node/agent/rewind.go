@@ -26,8 +26,7 @@ func (r *reconciler) unmountForRewinds(ctx context.Context) {
 		}
 		m := r.state.mounts.get(c.Target)
 		isDesired := containsMount(r.desired.Mounts, m.target, m.entry.Identity)
-		// A snapshot that was requested first gets the state from before the rewind.
-		if !isDesired || r.hasUnfinishedSnapshots() {
+		if !isDesired {
 			continue
 		}
 		if err := r.unmountForRewind(ctx, m, c); err != nil && ctx.Err() == nil {

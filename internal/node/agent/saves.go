@@ -125,7 +125,7 @@ func (r *reconciler) ensureSave(c delivery.Copy, request grant.SaveRequest, repo
 	switch {
 	case c.Mounted:
 		r.startSave(c, request)
-	case r.hasFailed(c.Target):
+	case r.problems.has(c.Target), r.problems.has(grant.WholeSet):
 		delete(r.state.saves, c.ID)
 		failure := grant.Failure{Code: grant.CodeSaveFailed, Message: "the workspace is not mounted at " + c.Target + ": see `node-mounts status`"}
 		return grant.SaveResult{Number: request.Number, UID: request.UID, Failure: failure}
@@ -162,6 +162,6 @@ func saveFailure(err error) grant.Failure {
 	if err == nil {
 		return grant.Failure{}
 	}
-	code, message := delivery.ExplainSnapshot(err, grant.CodeSaveFailed)
+	code, message := delivery.ExplainSave(err)
 	return grant.Failure{Code: code, Message: message}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// maxStorageWait is how long an ended Pod stays Terminating for its saves and snapshots, so that a drain or an autoscaler
+// maxStorageWait is how long an ended Pod stays Terminating for its final saves, so that a drain or an autoscaler
 // keeps the node. Saves continue after it.
 const maxStorageWait = 10 * time.Minute
 
@@ -24,21 +24,20 @@ func (r *reconciler) workspaces() []delivery.Copy {
 
 func (r *reconciler) hasWorkspaces() bool { return len(r.workspaces()) > 0 }
 
-// reportsOnStorage reports whether the Pod's annotations mention a copy or a snapshot. The agent must then reconcile the
+// reportsOnStorage reports whether the Pod's annotations mention a copy. The agent must then reconcile the
 // Pod even if it has nothing of it, because the annotations are outdated: a final save can end during a reconcile or
 // just before a restart, and a node can lose its disk.
 func reportsOnStorage(pod plan.Pod) bool {
 	st, _ := grant.DecodeStatus(ptr.Deref(pod.Ready, "")) // an unreadable one lists nothing
-	return len(st.Copies) > 0 || pod.SnapshotStatus != nil || pod.WorkspaceReports != nil
+	return len(st.Copies) > 0 || pod.WorkspaceReports != nil
 }
 
-// awaitStorage keeps kubelet from removing an ended Pod's volume, and so the Pod, until its snapshots and final saves
+// awaitStorage keeps kubelet from removing an ended Pod's volume, and so the Pod, until its final saves
 // are stored. It returns for how long, or 0 if the Pod is to be released. A mount in the tree has that effect even
 // while no agent runs.
 func (r *reconciler) awaitStorage(ctx context.Context) (time.Duration, error) {
 	s := r.state
-	takesSnapshots := r.hasUnfinishedSnapshots()
-	if !takesSnapshots && !r.hasWorkspaces() {
+	if !r.hasWorkspaces() {
 		return 0, nil
 	}
 	if alive, err := r.cfg.Processes.HasProcesses(s.ref.UID); alive || err != nil {
@@ -53,12 +52,8 @@ func (r *reconciler) awaitStorage(ctx context.Context) (time.Duration, error) {
 	}
 	r.cancelUndesiredJobs(nil)
 	defer r.updateView(viewTerminating)
-	mustStay := func(target string) bool {
-		id := s.mounts.get(target).entry.Identity
-		mayBeInSnapshot := takesSnapshots && id.IsCopy()
-		return id.Workspace != "" || mayBeInSnapshot
-	}
-	revokeErr := r.revoke(ctx, slices.DeleteFunc(s.mounts.targets(), mustStay))
-	retainErr := r.retain(ctx, delivery.Retention{PodEnded: !takesSnapshots})
+	isWorkspace := func(target string) bool { return s.mounts.get(target).entry.Identity.Workspace != "" }
+	revokeErr := r.revoke(ctx, slices.DeleteFunc(s.mounts.targets(), isWorkspace))
+	retainErr := r.retain(ctx, delivery.Retention{PodEnded: true})
 	return left, errors.Join(revokeErr, retainErr)
 }

@@ -123,15 +123,9 @@ func (c *Controller) WriteStatus(ctx context.Context, pod plan.Pod, ready *strin
 	return c.annotate(ctx, pod, c.cfg.Names.Ready, ready)
 }
 
-// WriteSnapshotStatus sets the snapshot status annotation of pod, or removes it if value is nil. It does
-// not depend on the Pod's version, because each entry names its snapshot. It returns agent.ErrPodNotFound
-// if the Pod has been deleted.
-func (c *Controller) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, value *string) error {
-	pod.ResourceVersion = ""
-	return c.annotate(ctx, pod, c.cfg.Names.SnapshotStatus, value)
-}
-
-// WriteWorkspaceReports is like WriteSnapshotStatus for the annotation with the reports on workspaces.
+// WriteWorkspaceReports sets the annotation with the reports on workspaces, or removes it if value is nil. It does not
+// depend on the Pod's version, because each report names its copy. It returns agent.ErrPodNotFound if the Pod has been
+// deleted.
 func (c *Controller) WriteWorkspaceReports(ctx context.Context, pod plan.Pod, value *string) error {
 	pod.ResourceVersion = ""
 	return c.annotate(ctx, pod, c.cfg.Names.WorkspaceReports, value)

@@ -240,9 +240,7 @@ func (s failingSink) Put(context.Context, []byte) (pack.Digest, error) { return 
 func TestAFailedSaveLeavesTheMountWritableAndNamesNoPathOfTheNode(t *testing.T) {
 	v := newOverlay(t)
 	writeRandom(t, v.path+"/file", 2<<20)
-	errBusy := errors.New("the node is busy")
 	for want, prepare := range map[error]func(o *upperdir.SaveOptions){
-		errBusy:             func(o *upperdir.SaveOptions) { o.Freeze.Admit = func(context.Context) error { return errBusy } },
 		fsfreeze.ErrTimeout: func(o *upperdir.SaveOptions) { o.Freeze.MaxPause = 0 },
 		unix.ENOENT:         func(*upperdir.SaveOptions) {}, // an error of the sink does not mean that a file has vanished
 	} {

@@ -88,7 +88,6 @@ func TestAWriteRightAfterTheThawIsInTheNextSave(t *testing.T) {
 	for range 10 {
 		mapped[0]++
 		o := v.options()
-		o.Freeze.Admit = func(context.Context) error { mapped[0]++; return nil }
 		o.Progress = func(int64, int64) { mapped[0]++ }
 		v.saveWith(o)
 		if v.save().Root.IsZero() {

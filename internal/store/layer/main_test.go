@@ -175,12 +175,16 @@ func (v *overlay) save() layer.Result {
 	return result
 }
 
+// snapshot returns one tree with all changes since the base, and commits nothing.
 func (v *overlay) snapshot() layer.Tree {
 	v.t.Helper()
 	o := v.options()
-	o.Flatten, o.Parent = true, pack.Digest{}
-	snapshot, _ := v.write(o)
-	return snapshot
+	o.IndexDir, o.Parent = "", pack.Digest{}
+	content := v.content()
+	content.Changes, _ = v.write(o)
+	merged, err := layer.Merge(v.t.Context(), v.chunks, content, nil)
+	check(v.t, err)
+	return layer.Tree{Chunks: v.chunks, Root: merged.Root}
 }
 
 // resume restores the last save into another upper directory on disk.

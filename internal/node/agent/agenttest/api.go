@@ -172,11 +172,6 @@ func (a *API) WriteStatus(_ context.Context, pod plan.Pod, ready *string) error 
 	return nil
 }
 
-// WriteSnapshotStatus implements agent.API.
-func (a *API) WriteSnapshotStatus(_ context.Context, pod plan.Pod, value *string) error {
-	return a.annotate(pod, func(p *plan.Pod) { p.SnapshotStatus = value })
-}
-
 // WriteWorkspaceReports implements agent.API.
 func (a *API) WriteWorkspaceReports(_ context.Context, pod plan.Pod, value *string) error {
 	return a.annotate(pod, func(p *plan.Pod) { p.WorkspaceReports = value })

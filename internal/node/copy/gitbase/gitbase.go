@@ -34,9 +34,6 @@ var (
 	ErrOtherURL = errors.New("the stored Git base came from another URL")
 )
 
-// IsCommit reports whether a base is one that the store holds.
-func IsCommit(base grant.Base) bool { return base.Kind == grant.KindGit }
-
 // Checkouts is the node's cache of checkouts.
 type Checkouts interface {
 	// Dir returns the checkout that the copy with this name has under this key, or "" if the node has lost it.
@@ -61,27 +58,33 @@ type Bases struct {
 	namedBases map[pack.Digest]pack.Digest
 }
 
-// Restore returns a directory with the stored base of a workspace or a fork, and keeps it for the copy until
-// Trees.Release. known is a recently read head of its directory, or zero.
-// Errors: ErrNotStored, ErrOtherURL, layer.ErrDamaged, and those of records.Series.Head.
-func (b *Bases) Restore(ctx context.Context, rec overlay.Record, known records.Record) (dir string, _ error) {
+// Restore returns a directory with the stored base of a workspace or a snapshot, and keeps it for the copy until
+// Trees.Release.
+// Errors: ErrNotStored, ErrOtherURL, layer.ErrDamaged, and those of unpacked.Origin.Find.
+func (b *Bases) Restore(ctx context.Context, rec overlay.Record, origin *unpacked.Origin) (dir string, _ error) {
 	dir, err := b.Trees.Current(rec)
 	if dir != "" || err != nil {
 		return dir, err
 	}
-	return b.restore(ctx, rec, known, b.Trees.Get)
+	return b.restore(ctx, rec, origin, b.Trees.Get)
 }
 
 // RestoreIntactFiles returns a directory with the undamaged files of a stored base. The user must have accepted the
 // loss of the other files.
 func (b *Bases) RestoreIntactFiles(ctx context.Context, rec overlay.Record) (dir string, _ error) {
-	return b.restore(ctx, rec, records.Record{}, b.Trees.GetIntactFiles)
+	return b.restore(ctx, rec, &unpacked.Origin{Store: b.Store}, b.Trees.GetIntactFiles)
 }
 
-func (b *Bases) restore(ctx context.Context, rec overlay.Record, known records.Record, get unpacked.GetFunc) (dir string, _ error) {
-	series := unpacked.Origin(b.Store, rec)
-	git, err := b.find(ctx, series, known, rec)
+func (b *Bases) restore(ctx context.Context, rec overlay.Record, origin *unpacked.Origin, get unpacked.GetFunc) (dir string, _ error) {
+	bases, err := origin.Find(ctx, rec)
+	if errors.Is(err, fs.ErrNotExist) { // an existing copy outlives its snapshot
+		return "", ErrNotStored
+	}
 	if err != nil {
+		return "", fmt.Errorf("looking for the Git base in the store: %w", err)
+	}
+	// A fork keeps the URL that it was made with, even if its parent has moved to another one.
+	if err := b.checkStored(ctx, bases, origin.Head.Base.Source, rec); err != nil {
 		return "", err
 	}
 	endTurn, err := b.turns.Wait(ctx, rec.Pod.UID)
@@ -92,39 +95,33 @@ func (b *Bases) restore(ctx context.Context, rec overlay.Record, known records.R
 	if err := b.checkLimit(rec); err != nil {
 		return "", err
 	}
-	return get(ctx, rec, unpacked.Source{Series: series, Layer: git, Finish: b.refreshIndex})
+	return get(ctx, rec, unpacked.Source{Bases: bases, Layer: bases.Head.Git, Finish: b.refreshIndex})
 }
 
-// find returns the stored base, if it is the one that the copy's grant names. It reads head if that is zero.
-func (b *Bases) find(ctx context.Context, series records.Series, head records.Record, rec overlay.Record) (_ records.Layer, err error) {
-	if head.Number == 0 {
-		head, err = series.Head(ctx)
-	}
+// checkStored returns an error unless the stored base, which came from url, is the one that the copy's grant names.
+func (b *Bases) checkStored(ctx context.Context, bases checkpoints.Bases, url string, rec overlay.Record) error {
+	head := bases.Head
 	switch {
-	case errors.Is(err, fs.ErrNotExist): // an existing fork outlives its snapshot
-		return records.Layer{}, ErrNotStored
-	case err != nil:
-		return records.Layer{}, fmt.Errorf("looking for the Git base in the store: %w", err)
 	case !head.Git.Exists(), !head.Base.SameContent(rec.Base):
-		return records.Layer{}, ErrNotStored
-	case head.Base.Source != rec.Base.Source:
-		return records.Layer{}, ErrOtherURL
+		return ErrNotStored
+	case url != rec.Base.Source:
+		return ErrOtherURL
 	case rec.IsWorkspace():
-		return head.Git, nil
+		return nil
 	}
-	// The digest in a fork's grant covers the snapshot's header, and through that its base.
-	named, err := b.baseNamedBy(ctx, series, records.Layer{Root: unpacked.RootOf(rec.SnapshotDir), Packs: head.Packs})
+	// The digest in the grant covers the snapshot's header, and through that its base.
+	named, err := b.baseNamedBy(ctx, bases.Series, records.Layer{Root: unpacked.RootOf(rec.SnapshotDir), Packs: head.Packs})
 	if err != nil {
-		return records.Layer{}, err
+		return err
 	}
 	if named != head.Git.Root {
-		return records.Layer{}, fmt.Errorf("%w: the Git base does not have the digest that the snapshot names", layer.ErrDamaged)
+		return fmt.Errorf("%w: the Git base does not have the digest that the snapshot names", layer.ErrDamaged)
 	}
-	return head.Git, nil
+	return nil
 }
 
 // baseNamedBy returns the digest of the Git base in a snapshot's header. It caches that, because reading one chunk takes
-// the indexes of all packs, which would slow down every fork.
+// the indexes of all packs, which would slow down every copy.
 func (b *Bases) baseNamedBy(ctx context.Context, series records.Series, snapshot records.Layer) (pack.Digest, error) {
 	b.mu.Lock()
 	named, isCached := b.namedBases[snapshot.Root]
@@ -154,7 +151,7 @@ func (b *Bases) checkLimit(rec overlay.Record) error {
 	if limit == 0 || b.Trees.UsedBy(rec.Pod.UID) < limit {
 		return nil
 	}
-	return &grant.Refusal{Code: grant.CodeMountFailed, Message: fmt.Sprintf("the Git bases of the Pod's workspaces and forks take %s of the node's disk, "+
+	return &grant.Refusal{Code: grant.CodeMountFailed, Message: fmt.Sprintf("the Git bases of the Pod's workspaces and copies of snapshots take %s of the node's disk, "+
 		"which is their limit (see kinds.git.checkoutSize): revoke others, and discard their copies", grant.FormatSize(limit))}
 }
 

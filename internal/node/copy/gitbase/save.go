@@ -32,7 +32,7 @@ var errLost error = &grant.Refusal{
 // newest record, or 0 if that is unknown. It must not run during another save of the workspace, whose session it shares.
 // Errors: ErrTooLarge.
 func (b *Bases) Save(ctx context.Context, rec overlay.Record, session *records.Session) (record int64, _ error) {
-	writer := checkpoints.Writer{Series: unpacked.Origin(b.Store, rec), ID: rec.ID, Size: rec.Size}
+	writer := checkpoints.Writer{Series: unpacked.Directory(b.Store, rec), ID: rec.ID, Size: rec.Size}
 	writer.Series.Session = session
 	head, err := writer.Series.Head(ctx)
 	if err != nil {
@@ -49,7 +49,7 @@ func (b *Bases) Save(ctx context.Context, rec overlay.Record, session *records.S
 		return head.Number, err
 	}
 	defer base.Close()
-	write := func(to pack.Sink) (layer.Result, error) { return Write(ctx, to, base, rec) }
+	write := func(to pack.Sink) (layer.Result, error) { return writeTree(ctx, to, base, rec) }
 	stored, err := writer.StoreGit(ctx, b.maxStoredBytes(head), write)
 	if errors.Is(err, pack.ErrLimit) {
 		return head.Number, ErrTooLarge
@@ -72,8 +72,8 @@ func (b *Bases) open(rec overlay.Record) (*beneath.Dir, error) {
 	return beneath.OpenRoot(dir)
 }
 
-// Write stores the base of a copy as a tree.
-func Write(ctx context.Context, to pack.Sink, base *beneath.Dir, rec overlay.Record) (layer.Result, error) {
+// writeTree stores the base of a copy as a tree.
+func writeTree(ctx context.Context, to pack.Sink, base *beneath.Dir, rec overlay.Record) (layer.Result, error) {
 	var omission error
 	options := upperdir.SaveOptions{
 		Header: layer.Header{Base: rec.Base, Owner: rec.Owner},

@@ -50,9 +50,7 @@ type Config struct {
 	// Threads limits the threads that are blocked on storage.
 	Threads *deadline.Budget
 	Log     *slog.Logger
-	// OpenSnapshot brings the snapshot of a fork to the node. It must keep it there, through reboots, until ReleaseLayers.
-	OpenSnapshot func(ctx context.Context, rec Record) (Snapshot, error)
-	// ReleaseLayers reverts OpenSnapshot and Request.OpenBase for the copy with this Record.Name.
+	// ReleaseLayers releases the lower layers that a Request has opened for the copy with this Record.Name.
 	ReleaseLayers func(name string)
 	// Lease returns a context that is canceled before the holder's image loses its content.
 	Lease func(holder.Ref) context.Context

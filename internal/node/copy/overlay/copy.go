@@ -42,20 +42,15 @@ type Copy struct {
 	lock *semaphore.Weighted
 	// previous is the record from before a reset, until the next copy exists.
 	previous Record
-	// lifetime is canceled before the changes are discarded.
-	lifetime    context.Context //nolint:containedctx // it ends the snapshots that run without the lock
-	endLifetime context.CancelFunc
 	// removed is true once the directory is gone, and Copies no longer has this Copy.
 	removed bool
 }
 
 func (s *Copies) newCopy(name string) *Copy {
-	c := &Copy{
+	return &Copy{
 		directory: directory{table: s.cfg.Table, threads: s.cfg.Threads, path: filepath.Join(s.cfg.Root, copiesDir, name)},
 		copies:    s, name: name, lock: semaphore.NewWeighted(1), readers: semaphore.NewWeighted(allReaders),
 	}
-	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
-	return c
 }
 
 // Lock waits until nothing else changes the copy, or ctx is canceled.
@@ -160,24 +155,32 @@ func (l lowerLayers) close() {
 // openLower brings the layers of rec to the node, unless they are there.
 func (c *Copy) openLower(ctx context.Context, r Request, rec Record) (lowerLayers, error) {
 	lower := lowerLayers{Record: rec, ids: r.IDs}
-	if rec.IsFork() {
-		snapshot, err := c.copies.cfg.OpenSnapshot(ctx, rec)
+	if rec.HasSnapshot() {
+		snapshot, err := r.OpenSnapshot(ctx, rec)
 		if err != nil {
 			return lowerLayers{}, err
 		}
 		lower.SnapshotDir = snapshot.Dir
 		lower.Base.Depth = snapshot.Depth
 	}
-	if r.OpenBase == nil {
-		return lower, nil
+	if r.OpenBase != nil {
+		base, err := r.OpenBase(ctx, BaseRequest{Record: lower.Record, Regranted: !c.isAuthorized(rec, r)})
+		if err != nil {
+			return lowerLayers{}, err
+		}
+		lower.base = base
+		lower.BaseKey = base.ContentID
+		lower.BaseDir = base.Dir
 	}
-	base, err := r.OpenBase(ctx, BaseRequest{Record: lower.Record, Regranted: !c.isAuthorized(rec, r)})
-	if err != nil {
-		return lowerLayers{}, err
+	// This comes last, like a restore, so that it uses the time that Hooks.BeforeMount would wait for a new base.
+	if rec.IsFork() {
+		dir, err := r.OpenPinned(ctx, lower.Record)
+		if err != nil {
+			lower.close()
+			return lowerLayers{}, err
+		}
+		lower.PinnedDir = dir
 	}
-	lower.base = base
-	lower.BaseKey = base.ContentID
-	lower.BaseDir = base.Dir
 	return lower, nil
 }
 

@@ -105,7 +105,7 @@ func (c *Copy) initialize(ctx context.Context, lower lowerLayers) error {
 	if err := c.mountAll(ctx, lower); err != nil {
 		return err
 	}
-	if lower.base.Init == nil || lower.IsFork() {
+	if lower.base.Init == nil || lower.hasStoredLayer() {
 		return nil
 	}
 	ownerOnNode := grant.Owner{UID: lower.ids.UID + lower.Owner.UID, GID: lower.ids.GID + lower.Owner.GID}

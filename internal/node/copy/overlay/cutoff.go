@@ -18,8 +18,8 @@ const allReaders = math.MaxInt32
 
 // The errors of CutOff that a user can make sense of.
 var (
-	// ErrBeingRead means that a save or a snapshot has not ended in time.
-	ErrBeingRead = errors.New("a save or a snapshot of it is still running")
+	// ErrBeingRead means that a save has not ended in time.
+	ErrBeingRead = errors.New("a save of it is still running")
 	// ErrBeingWritten means that the writes to the copy have not reached the disk in time.
 	ErrBeingWritten = errors.New("its writes have not reached the disk yet")
 	// ErrCannotFence means that the node cannot cut off any copy.

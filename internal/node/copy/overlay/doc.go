@@ -2,7 +2,7 @@
 // filesystem behind a mount with the mode cow: the kernel's overlay of an ext4 image over a read-only base.
 // docs/adr/0036 gives the reasons for this design.
 //
-// The package knows only the node's disk. Packages snapshot and workspace move the content of a copy to and from the
+// The package knows only the node's disk. Package workspace moves the content of a copy to and from the
 // store, through [Layers] and [Draft].
 //
 // The mounts in a Pod's tree are bind mounts of a copy. The copy outlives them, its grant, the agent and a reboot, until
@@ -17,7 +17,7 @@
 //	disk/       that image, mounted through a loop device; it holds upper/ and work/
 //	base/       a read-only bind mount of the base, or an empty directory
 //	init-layer/ what the base's source adds to it, if anything: see Hooks
-//	merged/     the overlay of disk/upper, an optional snapshot, init-layer/ and base/
+//	merged/     the overlay of disk/upper, a fork's pinned checkpoint, an optional snapshot, init-layer/ and base/
 //	idmapped-*/ for a Pod with a user namespace, the mounts of those layers that the overlay uses. All others, and the
 //	            files, have the Pod's own IDs
 //

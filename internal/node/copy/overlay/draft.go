@@ -178,8 +178,8 @@ func (d *Draft) writeAndMount(ctx context.Context, content Content) error {
 // openStack opens the layers of a draft whose image is mounted. An empty base is left out.
 func (d *Draft) openStack() (stack upperdir.Stack, err error) {
 	stack.Upper, err = d.copy.openUpper()
-	if err == nil && d.lower.SnapshotDir != "" {
-		stack.Snapshot, err = beneath.OpenRoot(d.lower.SnapshotDir)
+	if err == nil {
+		err = d.lower.openStoredLayers(&stack)
 	}
 	if err == nil && d.lower.base.Detached != nil {
 		stack.Base, err = d.lower.base.Root()

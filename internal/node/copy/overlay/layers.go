@@ -17,13 +17,11 @@ import (
 // spliceInterval is how long a splice(2) of the Pod can block a freeze, and with it the Pod's writers.
 const spliceInterval = 500 * time.Millisecond
 
-// Layers are the open directories of a copy, from which a snapshot or a save reads its changes. They can be used without
+// Layers are the open directories of a copy, from which a save reads its changes. They can be used without
 // the copy's lock.
 type Layers struct {
 	copy  *Copy
 	stack upperdir.Stack
-	// spool is the name of the temporary file of a freeze. A snapshot and a save can run at the same time.
-	spool string
 	// lease is canceled before the base loses its content.
 	lease context.Context //nolint:containedctx // it is a signal, and limits no call
 	// endReading lets Copy.CutOff proceed.
@@ -31,23 +29,8 @@ type Layers struct {
 }
 
 // newLayers requires the copy's lock.
-func (c *Copy) newLayers(lease context.Context, stack upperdir.Stack, spool string) *Layers {
-	return &Layers{copy: c, stack: stack, spool: spool, lease: lease, endReading: c.addReader()}
-}
-
-// Lifetime returns a context that is canceled before the copy's changes are discarded. It requires the copy's lock.
-func (c *Copy) Lifetime() context.Context { return c.lifetime }
-
-// OpenForSnapshot opens all layers of a mounted copy. It requires the copy's lock.
-func (c *Copy) OpenForSnapshot(ctx context.Context) (*Layers, error) {
-	if err := c.completeCutOff(ctx); err != nil {
-		return nil, err
-	}
-	stack, err := c.openStack(c.Record())
-	if err != nil {
-		return nil, err
-	}
-	return c.newLayers(context.Background(), stack, snapshotSpoolFile), nil
+func (c *Copy) newLayers(lease context.Context, stack upperdir.Stack) *Layers {
+	return &Layers{copy: c, stack: stack, lease: lease, endReading: c.addReader()}
 }
 
 // OpenForSave needs only the copy's image, which it mounts if necessary. It requires the copy's lock.
@@ -65,14 +48,14 @@ func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
 	lease := c.baseLease(rec)
 	if lease.Err() == nil {
 		if stack, ok := c.openIntactStack(rec); ok {
-			return c.newLayers(lease, stack, saveSpoolFile), nil
+			return c.newLayers(lease, stack), nil
 		}
 	}
 	upper, err := c.openUpper()
 	if err != nil {
 		return nil, err
 	}
-	return c.newLayers(context.Background(), upperdir.Stack{Upper: upper, Oversize: rec.Extra}, saveSpoolFile), nil
+	return c.newLayers(context.Background(), upperdir.Stack{Upper: upper, Oversize: rec.Extra}), nil
 }
 
 // baseLease returns a context that is canceled before the base loses its content.
@@ -152,7 +135,7 @@ func (l *Layers) WithFreeze(ctx context.Context, capture func(freeze *upperdir.F
 	go c.keepRestartingSplices(ctx)
 	space := c.newAllocation()
 	defer space.Release()
-	freeze := &upperdir.Freeze{Spool: c.join(l.spool), MaxPause: c.copies.cfg.MaxPause, Log: c.copies.cfg.Log}
+	freeze := &upperdir.Freeze{Spool: c.join(saveSpoolFile), MaxPause: c.copies.cfg.MaxPause, Log: c.copies.cfg.Log}
 	return capture(freeze, ReserveInSteps(space, diskspace.Writes, 0))
 }
 
@@ -195,19 +178,31 @@ func (d directory) openStack(rec Record) (upperdir.Stack, error) {
 		closeStack(stack)
 		return upperdir.Stack{}, fmt.Errorf("opening the copy's base: %w", err)
 	}
-	if rec.SnapshotDir == "" {
-		return stack, nil
-	}
-	stack.Snapshot, err = beneath.OpenRoot(rec.SnapshotDir)
-	if err != nil {
+	if err := rec.openStoredLayers(&stack); err != nil {
 		closeStack(stack)
-		return upperdir.Stack{}, fmt.Errorf("opening the fork's snapshot: %w", err)
+		return upperdir.Stack{}, err
 	}
 	return stack, nil
 }
 
+// openStoredLayers adds the layers between the upper directory and the base to a stack.
+func (rec Record) openStoredLayers(stack *upperdir.Stack) (err error) {
+	if rec.IsFork() {
+		if stack.Pinned, err = beneath.OpenRoot(rec.PinnedDir); err != nil {
+			return fmt.Errorf("opening the checkpoint of the fork's parent: %w", err)
+		}
+	}
+	if rec.HasSnapshot() {
+		if stack.Snapshot, err = beneath.OpenRoot(rec.SnapshotDir); err != nil {
+			return fmt.Errorf("opening the copy's snapshot: %w", err)
+		}
+	}
+	return nil
+}
+
 func closeStack(s upperdir.Stack) {
 	s.Upper.Close()
+	s.Pinned.Close()
 	s.Snapshot.Close()
 	s.Base.Close()
 }

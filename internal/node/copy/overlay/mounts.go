@@ -19,16 +19,16 @@ import (
 
 // The names in a copy's directory.
 const (
-	imageFile         = "disk.img"
-	snapshotSpoolFile = "spool"
-	saveSpoolFile     = "save-spool"
-	indexDir          = "index"
-	diskDir           = "disk"
-	baseDir           = "base"
-	initLayerDir      = "init-layer"
-	mergedDir         = "merged"
+	imageFile     = "disk.img"
+	saveSpoolFile = "save-spool"
+	indexDir      = "index"
+	diskDir       = "disk"
+	baseDir       = "base"
+	initLayerDir  = "init-layer"
+	mergedDir     = "merged"
 
 	idmappedDisk      = "idmapped-disk"
+	idmappedPinned    = "idmapped-pinned"
 	idmappedSnapshot  = "idmapped-snapshot"
 	idmappedInitLayer = "idmapped-init-layer"
 	idmappedBase      = "idmapped-base"
@@ -222,7 +222,7 @@ func (d directory) unmountAll(ctx context.Context) error {
 
 // overlayAnd returns the names of the mounts that exist only for the overlay, itself first, followed by others.
 func overlayAnd(others ...string) []string {
-	return append([]string{mergedDir, idmappedDisk, idmappedSnapshot, idmappedInitLayer, idmappedBase}, others...)
+	return append([]string{mergedDir, idmappedDisk, idmappedPinned, idmappedSnapshot, idmappedInitLayer, idmappedBase}, others...)
 }
 
 // MakeReadOnly makes the copy's overlay read-only in every mount of it, if it is mounted. Afterwards the kernel

@@ -46,7 +46,7 @@ func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
 	}
 	defer initLayer.Close()
 	if lower.ids.IsZero() {
-		return d.mountOverlay(disk, stack.Snapshot, initLayer, stack.Base)
+		return d.mountOverlay(disk, stack.Pinned, stack.Snapshot, initLayer, stack.Base)
 	}
 	return d.mountIDMappedOverlay(disk, stack, initLayer, lower)
 }
@@ -119,30 +119,19 @@ func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack upperdir.Stack,
 		return nil, err
 	}
 	defer mappedDisk.Close()
-	snapshot := stack.Snapshot
-	if snapshot != nil {
-		snapshot, err = d.attachIDMapped(snapshot, lower.ids, idmappedSnapshot)
+	layers := []*beneath.Dir{stack.Pinned, stack.Snapshot, initLayer, stack.Base}
+	for i, name := range []string{idmappedPinned, idmappedSnapshot, idmappedInitLayer, idmappedBase} {
+		isEmptyBase := name == idmappedBase && lower.base.Detached == nil
+		if layers[i] == nil || isEmptyBase {
+			continue
+		}
+		layers[i], err = d.attachIDMapped(layers[i], lower.ids, name)
 		if err != nil {
 			return nil, err
 		}
-		defer snapshot.Close()
+		defer layers[i].Close()
 	}
-	if initLayer != nil {
-		initLayer, err = d.attachIDMapped(initLayer, lower.ids, idmappedInitLayer)
-		if err != nil {
-			return nil, err
-		}
-		defer initLayer.Close()
-	}
-	base := stack.Base
-	if lower.base.Detached != nil {
-		base, err = d.attachIDMapped(base, lower.ids, idmappedBase)
-		if err != nil {
-			return nil, err
-		}
-		defer base.Close()
-	}
-	return d.mountOverlay(mappedDisk, snapshot, initLayer, base)
+	return d.mountOverlay(mappedDisk, layers...)
 }
 
 // attachIDMapped attaches an idmapped mount of a layer at name, and opens it. Before Linux 6.15, overlayfs accepts
@@ -185,11 +174,11 @@ func (d directory) mountOverlay(disk *beneath.Dir, lower ...*beneath.Dir) (mnt.D
 	}}, 0)
 }
 
-// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. A fork
-// has those of its origin. Any other root belongs to owner, unless the base's root restricts who may enter:
-// then it restricts access in the same way.
+// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. A fork or a
+// copy of a snapshot gets those of its origin. Any other root belongs to owner, unless the base's root restricts who may
+// enter: then it restricts access in the same way.
 func setRootAttributes(stack upperdir.Stack, owner grant.Owner) error {
-	if stack.Snapshot != nil {
+	if stack.Pinned != nil || stack.Snapshot != nil {
 		return stack.CopyRoot()
 	}
 	const publicRead = unix.S_IROTH | unix.S_IXOTH

@@ -42,6 +42,9 @@ type Record struct {
 
 	// Only the copy of a workspace has the fields below.
 
+	// Parent is set for a fork, and PinnedDir is the result of Request.OpenPinned.
+	Parent    grant.ObjectRef `json:"parent,omitzero"`
+	PinnedDir string          `json:"pinned_dir,omitempty"`
 	// SaveInterval lets the next agent continue the periodic saves before it has reached the API server.
 	SaveInterval time.Duration `json:"save_interval,omitempty"`
 	// Extra is by how many bytes the image exceeds Size, because the restored content did not fit otherwise.
@@ -55,8 +58,14 @@ type Record struct {
 // Exists reports whether the record describes a copy.
 func (rec Record) Exists() bool { return rec.ID != "" }
 
-// IsFork reports whether the copy has a snapshot as a layer.
-func (rec Record) IsFork() bool { return rec.Snapshot.ID != "" }
+// HasSnapshot reports whether a snapshot is one of the copy's layers.
+func (rec Record) HasSnapshot() bool { return rec.Snapshot.ID != "" }
+
+// IsFork reports whether a checkpoint of another workspace is one of the copy's layers.
+func (rec Record) IsFork() bool { return rec.Parent.ID != "" }
+
+// hasStoredLayer reports whether the copy continues from the changes of another one.
+func (rec Record) hasStoredLayer() bool { return rec.HasSnapshot() || rec.IsFork() }
 
 // IsWorkspace reports whether the copy belongs to a workspace. Only package workspace removes such a copy.
 func (rec Record) IsWorkspace() bool { return rec.Key.Workspace != "" }
@@ -121,9 +130,9 @@ func List(root string) []Info {
 	return copies
 }
 
-// hasDepth reports whether the copy has the requested history. A fork always has that of its snapshot.
+// hasDepth reports whether the copy has the requested history. A snapshot or a fork's parent determines it.
 func (rec Record) hasDepth(r Request) bool {
-	return rec.IsFork() || rec.Base.Depth == r.Base.Depth
+	return rec.hasStoredLayer() || rec.Base.Depth == r.Base.Depth
 }
 
 // warnOfDifference returns a warning if r has a setting that only a new copy can get, and "" otherwise.

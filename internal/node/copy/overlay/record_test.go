@@ -6,11 +6,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// The fork would otherwise mount the workspace's copy and replace its record, after which nothing would save it.
-func TestAForkAndAWorkspaceWithTheSameReferenceHaveDifferentDirectories(t *testing.T) {
-	fork := Request{Key: plan.CopyKey{Target: "work", Snapshot: "ada@1"}}
+// The copy of the snapshot would otherwise mount the workspace's copy and replace its record, after which nothing would save it.
+func TestACopyOfASnapshotAndAWorkspaceWithTheSameReferenceHaveDifferentDirectories(t *testing.T) {
+	ofSnapshot := Request{Key: plan.CopyKey{Target: "work", Snapshot: "ada@1"}}
 	workspace := Request{Key: plan.CopyKey{Target: "work", Workspace: "ada@1"}}
-	if fork.Name() == workspace.Name() {
-		t.Errorf("both are in %s", fork.Name())
+	if ofSnapshot.Name() == workspace.Name() {
+		t.Errorf("both are in %s", ofSnapshot.Name())
 	}
 }

@@ -126,17 +126,10 @@ func (c *Copy) discardChanges(ctx context.Context) error {
 		return err
 	}
 	c.publish(Record{})
-	c.endSnapshots()
 	if err := c.shutDownDisk(); err != nil {
 		return err
 	}
 	return c.unmountAll(ctx)
-}
-
-// endSnapshots cancels the snapshots that are reading the copy, whose content is about to go.
-func (c *Copy) endSnapshots() {
-	c.endLifetime()
-	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
 }
 
 // shutDownDisk gives errors to a process that still has files open, instead of letting it write what is already lost.
@@ -165,7 +158,7 @@ func (c *Copy) discard(ctx context.Context) error {
 	errs := []error{imageErr, indexErr, initLayerErr}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
 	const itself = "."
-	for _, name := range overlayAnd(baseDir, diskDir, snapshotSpoolFile, saveSpoolFile, stagedRecordFile, grantedFile, itself) {
+	for _, name := range overlayAnd(baseDir, diskDir, saveSpoolFile, stagedRecordFile, grantedFile, itself) {
 		err := os.Remove(c.join(name))
 		errs = append(errs, ignoreMissing(err))
 	}

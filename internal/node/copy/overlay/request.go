@@ -30,7 +30,14 @@ type Request struct {
 	// SaveInterval and Holder are set only for a workspace, and are kept in its Record.
 	SaveInterval time.Duration
 	Holder       holder.Ref
-	// OpenBase is nil for an empty base. It must keep the base on the node, through reboots, until Config.ReleaseLayers.
+
+	// The functions below bring a lower layer to the node, and keep it there, through reboots, until Config.ReleaseLayers.
+
+	// OpenPinned returns the checkpoint that a fork has started from.
+	OpenPinned func(ctx context.Context, rec Record) (dir string, _ error)
+	// OpenSnapshot is called only if the key names a snapshot.
+	OpenSnapshot func(ctx context.Context, rec Record) (Snapshot, error)
+	// OpenBase is nil for an empty base.
 	OpenBase func(ctx context.Context, r BaseRequest) (Base, error)
 }
 
@@ -53,19 +60,19 @@ type Base struct {
 
 // Hooks adapt a copy to the content of its base. Each may be nil.
 type Hooks struct {
-	// BeforeMount is called with the directories of the lower layers before each mount of the overlay.
+	// BeforeMount is called with the directories of the base and the snapshot before each mount of the overlay.
 	BeforeMount func(layers ...string)
 	// InitLayer is called before each mount of the overlay, and fills the empty directory dir. That becomes the layer
 	// above the directory base. It is not one of the copy's changes, so nothing saves it.
 	InitLayer func(dir, base string) error
-	// Init is called with the root of a new copy that has no snapshot, and with its owner as the node sees it there.
+	// Init is called with the root of a new copy of the bare base, and with its owner as the node sees it there.
 	Init func(dir string, owner grant.Owner) error
 }
 
-// Snapshot is an unpacked snapshot, which a fork has as a layer above its base.
+// Snapshot is an unpacked snapshot, which is a layer above a copy's base.
 type Snapshot struct {
 	Dir string
-	// Depth is the grant.Base.Depth of the snapshot's origin. The fork needs the same, because the Git objects in the
+	// Depth is the grant.Base.Depth of the snapshot's origin. The copy needs the same, because the Git objects in the
 	// snapshot rely on that history.
 	Depth int
 }

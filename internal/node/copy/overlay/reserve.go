@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 )
 
-// Reserve keeps size bytes of the disk for a Pod's copies and their snapshots and bases; see diskspace.Disk.Reserve.
+// Reserve keeps size bytes of the disk for a Pod's copies and their lower layers; see diskspace.Disk.Reserve.
 // The size 0 ends the reservation.
 func (s *Copies) Reserve(podUID string, size int64) error {
 	path := filepath.Join(s.cfg.Root, reservedDir, podUID)

@@ -32,7 +32,7 @@ func (c *Copy) resize(ctx context.Context, size int64) (warning string) {
 		return rec.warnOfFailedGrowth(refusal.Message)
 	}
 	if errors.Is(err, fsfreeze.ErrBlocked) {
-		return rec.warnOfFailedGrowth("a snapshot has paused its writes")
+		return rec.warnOfFailedGrowth("a save has paused its writes")
 	}
 	return rec.warnOfSize("the node cannot grow a mounted filesystem")
 }
@@ -43,7 +43,7 @@ func (rec Record) warnOfFailedGrowth(reason string) string {
 }
 
 func (rec Record) warnOfSize(reason string) string {
-	remedy := "a reset applies the new one, so take a snapshot and fork it to keep the changes"
+	remedy := "a reset applies the new one, so copy your changes out first"
 	if rec.IsWorkspace() {
 		remedy = "the new one applies once the workspace is unmounted, saved, and mounted again"
 	}

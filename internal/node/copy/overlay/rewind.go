@@ -14,7 +14,7 @@ import (
 
 // Update changes the upper directory in place. content.Write gets it as it is, without the lower layers.
 func (c *Copy) Update(ctx context.Context, content Content) error {
-	if err := c.endReaders(ctx); err != nil {
+	if err := c.awaitReaders(ctx); err != nil {
 		return err
 	}
 	// Overlayfs caches its layers, so they must not change beneath a mount that is used again.
@@ -29,7 +29,7 @@ func (c *Copy) Update(ctx context.Context, content Content) error {
 
 // Replace restores content into a new image. That takes the space of the old one, so the node needs no room for both.
 func (c *Copy) Replace(ctx context.Context, content Content) error {
-	if err := c.endReaders(ctx); err != nil {
+	if err := c.awaitReaders(ctx); err != nil {
 		return err
 	}
 	if err := c.shutDownDisk(); err != nil {
@@ -52,9 +52,8 @@ func (c *Copy) Replace(ctx context.Context, content Content) error {
 	return c.indexAndSync(ctx, content)
 }
 
-// endReaders cancels the copy's snapshots and waits for them, so that none stores a mixture of two states.
-func (c *Copy) endReaders(ctx context.Context) error {
-	c.endSnapshots()
+// awaitReaders waits for the saves that are reading the copy, so that none stores a mixture of two states.
+func (c *Copy) awaitReaders(ctx context.Context) error {
 	if err := c.readers.Acquire(ctx, allReaders); err != nil {
 		return err
 	}

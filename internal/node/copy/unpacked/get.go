@@ -23,12 +23,20 @@ const incompleteMark = ".incomplete-"
 
 // Source is a tree in the store.
 type Source struct {
-	Series records.Series
-	Layer  records.Layer
+	// Layer is one of Bases.
+	Bases checkpoints.Bases
+	Layer records.Layer
 	// CoversBase is true if the tree lies above a base that has files.
 	CoversBase bool
 	// Finish, unless it is nil, adapts the new directory before any copy gets it.
 	Finish func(dir string)
+}
+
+// isMarkedDamaged reports whether the record lists damage of the tree. That is unknown for a pinned checkpoint, which
+// shares its packs with the parent's other checkpoints.
+func (s Source) isMarkedDamaged() bool {
+	hasOwnPacks := s.Layer.Root != s.Bases.Pinned.Root
+	return hasOwnPacks && slices.ContainsFunc(s.Layer.Packs, func(p pack.Pack) bool { return p.Damaged })
 }
 
 // GetFunc unpacks a stored tree for a copy, and returns its directory.
@@ -40,10 +48,9 @@ type GetFunc func(ctx context.Context, rec overlay.Record, from Source) (dir str
 func (t *Trees) Get(ctx context.Context, rec overlay.Record, from Source) (dir string, _ error) {
 	return t.get(ctx, rec, keyOf(rec, from.Layer.Root), func(ctx context.Context, dir string) (int64, error) {
 		bytes, err := t.unpack(ctx, rec, from, dir, upperdir.RestoreOptions{})
-		isMarked := slices.ContainsFunc(from.Layer.Packs, func(p pack.Pack) bool { return p.Damaged })
-		isRepaired := err == nil && isMarked
+		isRepaired := err == nil && from.isMarkedDamaged()
 		if errors.Is(err, layer.ErrDamaged) || isRepaired {
-			t.check(ctx, from.Series)
+			t.check(ctx, from.Bases.Series)
 		}
 		return bytes, err
 	})
@@ -97,7 +104,7 @@ func (t *Trees) get(ctx context.Context, rec overlay.Record, key string, fill fu
 // unpack fills dir, and returns the bytes that it takes on the disk. upperdir.Restore refuses a tree that would take more
 // than its header says, and the tree's digest covers that header.
 func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir string, options upperdir.RestoreOptions) (int64, error) {
-	tree, closeTree := checkpoints.OpenLayer(from.Series, from.Layer)
+	tree, closeTree := from.Bases.OpenLayer(from.Layer)
 	defer closeTree()
 	header, err := layer.ReadHeader(ctx, tree)
 	if err != nil {
@@ -118,6 +125,7 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	}
 	defer to.Close()
 	options.Owner = rec.Owner
+	options.SetID = t.cfg.SetID
 	options.Reserve = overlay.ReserveInSteps(space, diskspace.Admission, header.DiskBytes)
 	bytes, err := upperdir.Restore(ctx, tree, to, options)
 	if err != nil {

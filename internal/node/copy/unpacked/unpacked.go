@@ -15,7 +15,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
-// idleTTL is how long a tree stays on the node after its last copy. It is also how long purged content can remain there.
+// idleTTL is how long a tree stays on the node after its last copy. It is also how long content can remain there
+// after a purge or a drop of history.
 const idleTTL = 30 * time.Minute
 
 // Config configures Trees.
@@ -23,7 +24,10 @@ type Config struct {
 	Settings overlay.Settings
 	// Name is that of a directory in Settings.Root.
 	Name string
-	Log  *slog.Logger
+	// SetID keeps the set-user-ID and set-group-ID bits of files. Only root can reach the trees on the node, and the
+	// flags of a Pod's mount decide whether the bits take effect there.
+	SetID bool
+	Log   *slog.Logger
 	// Records returns the records of the node's copies, and DirOf the tree that one of them uses, or "".
 	Records func() []overlay.Record
 	DirOf   func(overlay.Record) string

@@ -17,8 +17,8 @@ type Request struct {
 	// Takeover and MinRecord are those of grant.Mount.
 	Takeover  string
 	MinRecord int64
-	// BeforeOpen, unless it is nil, is called with the newest record before the base of a new copy is opened. OpenBase
-	// then need not read that record again.
+	// BeforeOpen, unless it is nil, is called with the newest record before the lower layers of a new copy are opened,
+	// so that opening them need not read that record again.
 	BeforeOpen func(*stored.Head)
 }
 
@@ -197,6 +197,8 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 		rec.Base.Depth = base.Depth // the Git objects in the checkpoint rely on that history
 	}
 	rec.Loss = offer.Loss()
+	parent := offer.Record().Object.Parent
+	rec.Parent = grant.ObjectRef{Name: parent.Name, ID: parent.ID}
 	if r.BeforeOpen != nil {
 		r.BeforeOpen(&offer.Head)
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // InitCopy completes the .git directory of a new copy of a writable checkout, before any Pod has the copy. All that
-// differs between nodes or grants is written to the copy's own files, so that a snapshot needs only the commit's
+// differs between nodes or grants is written to the copy's own files, so that a checkpoint needs only the commit's
 // history from its base.
 func InitCopy(dir string, owner grant.Owner, revision, branch string) error {
 	root, err := os.OpenRoot(dir)

@@ -49,7 +49,7 @@ func fileTime(text string, now time.Time) time.Time {
 
 // finishFiles sets the times of the working tree, and the owner of all but its directories. It skips .git.
 //
-// The times are the same on every node, so that build results in a snapshot stay up to date in its forks. They are
+// The times are the same on every node, so that build results in a checkpoint stay up to date elsewhere. They are
 // t, except that each further file of one size is a second older: Python, rsync and some implementations of Git
 // take a file for unchanged if its size and its mtime in seconds are, so they would miss `mv next prod`.
 func (j *job) finishFiles(t time.Time) error {

@@ -91,12 +91,12 @@ func Explain(err error) (grant.Code, string) {
 	return grant.CodeMountFailed, "the mount failed: " + errorText(err)
 }
 
-// ExplainSnapshot maps an error of a Snapshotter to a code and a message. fallback is the code of errors without one.
-func ExplainSnapshot(err error, fallback grant.Code) (grant.Code, string) {
+// ExplainSave maps the error of a save to a code and a message.
+func ExplainSave(err error) (grant.Code, string) {
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
 		return refusal.Code, refusal.Message
 	}
-	return fallback, errorText(err)
+	return grant.CodeSaveFailed, errorText(err)
 }
 
 // errorText returns the text of a system error without the node's paths. Every system error in a

@@ -8,7 +8,6 @@ import (
 
 	"k8s.io/utils/clock"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -31,7 +30,7 @@ type Source interface {
 // Mounter is what every delivery can do with a mount. A Source that embeds Defaults is one. Its methods are called
 // concurrently.
 //
-// A delivery that needs more also implements Maintainer, Closer, NodeChecker, Budgeter, Fetcher, Retainer or Snapshotter.
+// A delivery that needs more also implements Maintainer, Closer, NodeChecker, Budgeter, Fetcher or Retainer.
 type Mounter interface {
 	Source
 	// Release frees the resources of a mount that has been unmounted. It may be called more than
@@ -200,13 +199,6 @@ type Used struct {
 	Retention
 	// Holders are those that its mounts of any delivery come from.
 	Holders []holder.Ref
-}
-
-// Snapshotter is implemented by a Mounter that can take snapshots of its mounts.
-type Snapshotter interface {
-	// Snapshot stores a snapshot of the mount and returns its final status. It calls progress often, but
-	// not concurrently, and must return when ctx is canceled. ExplainSnapshot maps its errors to codes.
-	Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, r grant.SnapshotRequest, progress func(written, total int64)) (grant.SnapshotStatus, error)
 }
 
 // Defaults implements the methods that Mounter adds to Source, for mounts that need no resources and are

@@ -19,18 +19,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
-	"github.com/datalayer/node-mounts/internal/node/source/snapshot"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/plan"
-	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// unpackTimeout is how long a fork may be pending while its snapshot is unpacked.
+// unpackTimeout is how long a copy may be pending while its lower layers are unpacked.
 const unpackTimeout = 10 * time.Minute
 
 // Overlay is the mounter for the mode cow, and wraps the other mounters. Its mounts are bind mounts of copies, whose bases
-// are read-only mounts of their sources. It connects four packages: overlay has the copies, snapshot stores and forks
-// them, workspace saves and resumes them, and gitbase stores and restores the bases that are commits.
+// are read-only mounts of their sources. It connects four packages: overlay has the copies, workspace saves and
+// resumes them, unpacked brings their stored layers to the node, and gitbase stores and restores the bases that are commits.
 type Overlay struct {
 	Defaults
 	// Settings have an empty Root if this process does not manage the node's copies.
@@ -45,18 +43,17 @@ type Overlay struct {
 
 	// Load sets these, unless Settings.Root is empty.
 	copies     *overlay.Copies
-	forks      *snapshot.Forks
+	pinned     *unpacked.Trees
+	snapshots  *unpacked.Trees
 	bases      *gitbase.Bases
-	snapshots  *snapshot.Taker
 	workspaces *workspace.Manager
 }
 
 var (
-	_ Mounter     = (*Overlay)(nil)
-	_ Maintainer  = (*Overlay)(nil)
-	_ Closer      = (*Overlay)(nil)
-	_ Retainer    = (*Overlay)(nil)
-	_ Snapshotter = (*Overlay)(nil)
+	_ Mounter    = (*Overlay)(nil)
+	_ Maintainer = (*Overlay)(nil)
+	_ Closer     = (*Overlay)(nil)
+	_ Retainer   = (*Overlay)(nil)
 )
 
 var errNoCopies = errors.New("copy-on-write mounts are not enabled on this agent")
@@ -74,35 +71,42 @@ func (d *Overlay) Load() ([]plan.Ref, error) {
 	if d.Settings.Root == "" {
 		return nil, nil
 	}
-	forks := &snapshot.Forks{Trees: d.newTrees("snapshots", func(rec overlay.Record) string { return rec.SnapshotDir }), Store: d.Store}
-	bases := &gitbase.Bases{Trees: d.newTrees("bases", func(rec overlay.Record) string { return rec.BaseDir }), Checkouts: d.Git, Store: d.Store, Log: d.Log}
+	// A fork continues its owner's own work, whereas a snapshot can come from another user.
+	d.pinned = d.newTrees(unpacked.Config{Name: "pinned", SetID: true, DirOf: func(rec overlay.Record) string { return rec.PinnedDir }})
+	d.snapshots = d.newTrees(unpacked.Config{Name: "snapshots", DirOf: func(rec overlay.Record) string { return rec.SnapshotDir }})
+	bases := d.newTrees(unpacked.Config{Name: "bases", DirOf: func(rec overlay.Record) string { return rec.BaseDir }})
+	d.bases = &gitbase.Bases{Trees: bases, Checkouts: d.Git, Store: d.Store, Log: d.Log}
 	copies, err := overlay.Open(overlay.Config{
-		Settings: d.Settings, Table: d.Table, Threads: d.Budget, Log: d.Log, OpenSnapshot: forks.Open, Lease: d.lease,
+		Settings: d.Settings, Table: d.Table, Threads: d.Budget, Log: d.Log, Lease: d.lease,
 		ReleaseLayers: func(name string) {
 			d.Git.release(name)
-			bases.Trees.Release(name)
-			forks.Trees.Release(name)
+			for _, trees := range d.allTrees() {
+				trees.Release(name)
+			}
 		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("reading the copy-on-write mounts: %w", err)
 	}
 	d.copies = copies
-	d.forks = forks
-	d.bases = bases
-	forks.Trees.Adopt()
-	bases.Trees.Adopt()
-	d.snapshots = &snapshot.Taker{Copies: copies, Store: d.Store}
+	for _, trees := range d.allTrees() {
+		trees.Adopt()
+	}
 	d.workspaces = workspace.NewManager(workspace.Config{
-		Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store), SaveBase: bases.Save, Log: d.Log, MaxPause: copies.MaxPause(),
+		Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store), SaveBase: d.bases.Save, Log: d.Log, MaxPause: copies.MaxPause(),
 	})
 	return copies.Pods(), nil
 }
 
 // newTrees returns a cache of lower layers, which must not be used before d.copies is set.
-func (d *Overlay) newTrees(name string, dirOf func(overlay.Record) string) *unpacked.Trees {
-	records := func() []overlay.Record { return d.copies.Records() }
-	return unpacked.New(unpacked.Config{Settings: d.Settings, Name: name, Log: d.Log, Records: records, DirOf: dirOf})
+func (d *Overlay) newTrees(cfg unpacked.Config) *unpacked.Trees {
+	cfg.Settings, cfg.Log = d.Settings, d.Log
+	cfg.Records = func() []overlay.Record { return d.copies.Records() }
+	return unpacked.New(cfg)
+}
+
+func (d *Overlay) allTrees() []*unpacked.Trees {
+	return []*unpacked.Trees{d.pinned, d.snapshots, d.bases.Trees}
 }
 
 func (d *Overlay) isLoaded() bool { return d.copies != nil }
@@ -164,7 +168,10 @@ func (d *Overlay) usage() nodeview.CopyOnWrite {
 	if !d.isLoaded() {
 		return nodeview.CopyOnWrite{}
 	}
-	used := d.copies.Used() + d.forks.Trees.Used() + d.bases.Trees.Used()
+	used := d.copies.Used()
+	for _, trees := range d.allTrees() {
+		used += trees.Used()
+	}
 	return nodeview.CopyOnWrite{Used: used, Budget: used + d.Settings.Disk.Available(), Workspaces: d.workspaces.Metrics()}
 }
 
@@ -184,18 +191,18 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if problem := overlay.Problem(); problem != "" {
 		return Mount{}, &Error{Code: grant.CodePodUnsupported, Reason: problem}
 	}
-	r := newCopyRequest(g)
+	origin := &unpacked.Origin{Store: d.Store}
+	r := d.newCopyRequest(g, origin)
 	source := d.source(g.Identity().Kind)
 	baseGrant := Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential, ReadCredential: g.ReadCredential}
-	var base Mount          // the zero value until the source has mounted it
-	var head records.Record // the zero value until a workspace has read it
+	var base Mount // the zero value until the source has mounted it
 	var err error
 	switch {
 	case source == nil:
 	case g.Identity().MayHaveStoredBase():
 		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (overlay.Base, error) {
 			baseGrant.Copy = &request
-			return d.openGitBase(ctx, baseGrant, head)
+			return d.openGitBase(ctx, baseGrant, origin)
 		}
 	case source.Traits().Movable:
 		// Which copy the grant means depends on the content, so the base comes first.
@@ -204,7 +211,7 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 			return Mount{}, err
 		}
 		defer base.Close()
-		if err := pin(&r, base); err != nil {
+		if err := pinBase(&r, base); err != nil {
 			endLease(base)
 			return Mount{}, err
 		}
@@ -215,16 +222,16 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 			return overlay.Base{Detached: base.Detached, ContentID: base.ContentID, Hooks: base.CopyHooks}, err
 		}
 	}
-	mounted, err := d.mountCopy(ctx, g, r, func(read *stored.Head) { head = read.Record() })
+	mounted, err := d.mountCopy(ctx, g, r, func(read *stored.Head) { *origin = unpacked.Origin{Store: d.Store, Head: read.Record()} })
 	if err != nil {
 		endLease(base)
-		return Mount{}, withBackoff(overlay.ExplainDiskFull(err))
+		return Mount{}, withBackoff(overlay.ExplainDiskFull(unpacked.ExplainParent(err)))
 	}
 	return Mount{Detached: mounted.Detached, Copy: mounted.Copy, Warning: mounted.Warning, Note: base.Note, Holder: base.Holder, Done: base.Done}, nil
 }
 
 // newCopyRequest returns the request for a grant's copy, with an empty base.
-func newCopyRequest(g Grant) overlay.Request {
+func (d *Overlay) newCopyRequest(g Grant, origin *unpacked.Origin) overlay.Request {
 	id := g.Identity()
 	base := g.CopyKey().Base
 	base.Depth = id.Depth
@@ -232,6 +239,12 @@ func newCopyRequest(g Grant) overlay.Request {
 	return overlay.Request{
 		Pod: g.Pod, Key: g.CopyKey(), Base: base, Branch: id.Branch, Secret: id.Secret, Size: id.Size, Flags: g.Flags(),
 		Owner: g.Owner(), OwnerIsExplicit: id.Owner != "", IDs: g.IDs, SaveInterval: saveInterval,
+		OpenPinned: func(ctx context.Context, rec overlay.Record) (string, error) {
+			return origin.OpenPinned(ctx, d.pinned, rec)
+		},
+		OpenSnapshot: func(ctx context.Context, rec overlay.Record) (overlay.Snapshot, error) {
+			return origin.OpenSnapshot(ctx, d.snapshots, rec)
+		},
 	}
 }
 
@@ -264,9 +277,9 @@ func withBackoff(err error) error {
 	return err
 }
 
-// pin makes r name its base by the content ID, because changes must never be applied to the other content that the
+// pinBase makes r name its base by the content ID, because changes must never be applied to the other content that the
 // grant may resolve to later.
-func pin(r *overlay.Request, base Mount) error {
+func pinBase(r *overlay.Request, base Mount) error {
 	if base.ContentID == "" {
 		return &Error{
 			Code:   grant.CodeInvalidSource,
@@ -346,35 +359,15 @@ func (d *Overlay) cutOff(ctx context.Context, podUID, copyID string) error {
 	return errors.New("cutting it off has failed: see the log of the node agent")
 }
 
-// Snapshot implements Snapshotter.
-func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, r grant.SnapshotRequest, progress func(written, total int64)) (grant.SnapshotStatus, error) {
-	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
-		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	// A renamed directory is read from the base, which would seem empty once it has lost its lease.
-	if lease := d.Status(a).Lease; lease != nil {
-		stopWatching := context.AfterFunc(lease, cancel)
-		defer stopWatching()
-	}
-	status, err := d.snapshots.Take(ctx, snapshot.Request{
-		PodUID: a.Pod.UID, CopyID: a.Copy, Ref: ref, MaxBytes: r.MaxBytes, WithoutBase: r.WithoutBase, Progress: progress,
-	})
-	if err != nil && d.Status(a).Err != nil {
-		err = &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: "the holder Pod of the image was killed: take another snapshot once the mount is ready again"}
-	}
-	return status, err
-}
-
 // Resync implements Maintainer.
 func (d *Overlay) Resync(ctx context.Context) {
 	if !d.isLoaded() {
 		return
 	}
 	d.copies.Resync(ctx)
-	d.forks.Trees.Resync(ctx)
-	d.bases.Trees.Resync(ctx)
+	for _, trees := range d.allTrees() {
+		trees.Resync(ctx)
+	}
 }
 
 // Close implements Closer.
@@ -383,6 +376,7 @@ func (d *Overlay) Close() {
 		return
 	}
 	d.workspaces.Close()
-	d.forks.Trees.Close()
-	d.bases.Trees.Close()
+	for _, trees := range d.allTrees() {
+		trees.Close()
+	}
 }

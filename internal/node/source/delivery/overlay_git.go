@@ -9,21 +9,20 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/unpacked"
 	"github.com/datalayer/node-mounts/internal/store/layer"
-	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// openGitBase returns the base of a workspace or a fork, which g.Copy describes. It prefers the checkout that the node
-// has from that very workspace or fork, then the store, and only then the Git server. known is a recently read head, or zero.
-func (d *Overlay) openGitBase(ctx context.Context, g Grant, known records.Record) (overlay.Base, error) {
+// openGitBase returns the base of a workspace or of a copy of a snapshot, which g.Copy describes. It prefers the checkout
+// that the node has from that very workspace or copy, then the store, and only then the Git server.
+func (d *Overlay) openGitBase(ctx context.Context, g Grant, origin *unpacked.Origin) (overlay.Base, error) {
 	rec := g.Copy.Record
-	// A fork has a checkout only if the store could not give it a base. The server then decides, as for a plain copy.
+	// A copy of a snapshot has a checkout only if the store could not give it a base. The server then decides on access.
 	mayKeepCheckout := rec.IsWorkspace() || !g.Copy.Regranted
 	if dir := d.Git.Dir(rec.BaseKey, rec.Name()); dir != "" && mayKeepCheckout {
 		base, err := d.Git.openBase(dir, g)
 		base.ContentID = rec.BaseKey
 		return base, err
 	}
-	dir, err := d.bases.Restore(ctx, rec, known)
+	dir, err := d.bases.Restore(ctx, rec, origin)
 	switch {
 	case errors.Is(err, gitbase.ErrNotStored):
 		return d.fetchGitBase(ctx, g)

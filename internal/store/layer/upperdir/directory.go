@@ -91,6 +91,14 @@ func (d *directory) open(ctx context.Context, key string) *format.Stream {
 	return &format.Stream{Read: func() (*format.Entry, error) { return d.next(ctx, floor) }, Release: func() { d.closeLevels(floor) }}
 }
 
+// opener returns nil for a layer that the stack lacks.
+func (d *directory) opener() format.Opener {
+	if d.root == nil {
+		return nil
+	}
+	return d.open
+}
+
 func (d *directory) closeLevels(floor int) {
 	for _, l := range d.levels[floor:] {
 		_ = unix.Close(l.fd)

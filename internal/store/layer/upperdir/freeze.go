@@ -22,9 +22,7 @@ type Freeze struct {
 	Spool string
 	// MaxPause limits each of the periods in which writes to the mount are blocked.
 	MaxPause time.Duration
-	// Admit, if not nil, is called once a freeze has completed, and before any file is read. It may block.
-	Admit func(ctx context.Context) error
-	Log   *slog.Logger // may be nil
+	Log      *slog.Logger // may be nil
 }
 
 const (
@@ -82,9 +80,6 @@ func (l *liveCapture) fillSpool(ctx context.Context) (err error) {
 	if err := l.freezer.CgroupError(); err != nil {
 		l.warn("the mount stays frozen until the agent restarts if its container is killed during this save", err)
 	}
-	if err := l.awaitAdmission(ctx); err != nil {
-		return err
-	}
 	for attempt := 1; ; attempt++ {
 		if attempt > 1 || l.Changes > fewChanges {
 			if err := l.runEarlyPass(ctx); err != nil {
@@ -107,17 +102,6 @@ func (s *saver) warn(message string, err error) {
 	if s.Freeze.Log != nil {
 		s.Freeze.Log.Warn(message, "error", err)
 	}
-}
-
-// awaitAdmission freezes once before it calls Admit, so that a mount which cannot be frozen keeps no other waiting.
-func (l *liveCapture) awaitAdmission(ctx context.Context) error {
-	if l.Freeze.Admit == nil {
-		return nil
-	}
-	if _, err := l.awaitWrites(ctx); err != nil {
-		return err
-	}
-	return l.Freeze.Admit(ctx)
 }
 
 // awaitWrites is step 1. It returns the noted time.

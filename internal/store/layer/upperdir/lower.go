@@ -17,51 +17,53 @@ import (
 // lowerLayers records in entries what they cover in the lower layers of a stack. A reader of the tree does not have
 // those layers.
 type lowerLayers struct {
-	snapshot, base *directory
-	openSnapshot   format.Opener // nil if there is no snapshot
-	dirs           format.Parents[format.Position]
+	pinned, snapshot, base *directory
+	dirs                   format.Parents[position]
 }
 
 func newLowerLayers(s Stack) *lowerLayers {
-	l := &lowerLayers{snapshot: newDirectory(s.Snapshot), base: newDirectory(s.Base)}
-	if s.Snapshot != nil {
-		l.openSnapshot = l.snapshot.open
-	}
-	return l
+	return &lowerLayers{pinned: newDirectory(s.Pinned), snapshot: newDirectory(s.Snapshot), base: newDirectory(s.Base)}
 }
 
 // annotate sets the coverage of the next entry in the order of keys. If only the content can tell whether e is the same
 // as a lower file, it returns that file, which the caller must close.
-func (l *lowerLayers) annotate(ctx context.Context, e *format.Entry) (file *lowerFile, _ error) {
+func (l *lowerLayers) annotate(ctx context.Context, e *format.Entry) (file *lowerFile, err error) {
 	parent := l.dirs.Of(e.Key)
 	if e.Key == "" {
-		l.dirs.Push(e.Key, format.Position{})
+		l.dirs.Push(e.Key, position{})
 		return nil, nil
 	}
-	isKnown := e.Change == format.Unchanged && e.Covers != format.CoversUnknown
-	if isKnown && !e.IsDir() {
-		return nil, nil
+	if isKnown := e.Change == format.Unchanged && e.Covers != format.CoversUnknown; !isKnown {
+		file, err = l.compare(ctx, parent, e)
 	}
-	covered, err := l.openSnapshot.Lookup(ctx, format.Join(parent.Snapshot, e.Name()))
-	if err != nil {
-		return nil, err
+	if err != nil || !e.IsDir() {
+		return file, err
 	}
-	switch {
-	case isKnown:
-	case covered != nil:
-		file = l.snapshot.compare(e, covered)
-	default:
-		file = l.compareWithBase(ctx, e, format.Join(parent.Base, e.Name()))
-	}
-	if !e.IsDir() {
-		return file, nil
-	}
-	at, err := parent.Enter(ctx, l.openSnapshot, e, covered)
-	if e.Covers == format.CoversNothing && e.Xattr(format.XattrRedirect) == "" { // its entries need not be looked up
-		at = format.Position{Snapshot: format.Nowhere, Base: format.Nowhere}
+	at := nowhere()
+	if isMerged := e.Covers != format.CoversNothing || e.Xattr(format.XattrRedirect) != ""; isMerged {
+		at, err = l.enter(ctx, parent, e)
 	}
 	l.dirs.Push(e.Key, at)
 	return nil, err
+}
+
+// compare compares e with the entry of the topmost layer that contains its name.
+func (l *lowerLayers) compare(ctx context.Context, parent position, e *format.Entry) (*lowerFile, error) {
+	covered, err := l.pinned.opener().Lookup(ctx, format.Join(parent.pinned, e.Name()))
+	if err != nil {
+		return nil, err
+	}
+	if covered != nil {
+		return l.pinned.compare(e, covered), nil
+	}
+	covered, err = l.snapshot.opener().Lookup(ctx, format.Join(parent.Snapshot, e.Name()))
+	if err != nil {
+		return nil, err
+	}
+	if covered != nil {
+		return l.snapshot.compare(e, covered), nil
+	}
+	return l.compareWithBase(ctx, e, format.Join(parent.Base, e.Name())), nil
 }
 
 // compareWithBase compares e with the base's entry at this key.
@@ -73,7 +75,7 @@ func (l *lowerLayers) compareWithBase(ctx context.Context, e *format.Entry, key 
 		e.Covers, e.Same = format.CoversUnknown, false
 		return nil
 	}
-	covered, err := format.Opener(l.base.open).Lookup(ctx, key)
+	covered, err := l.base.opener().Lookup(ctx, key)
 	if err != nil { // a base that has failed must not cost the tenant's work
 		e.Covers, e.Same = format.CoversUnknown, false
 		return nil

@@ -22,7 +22,8 @@ type RestoreOptions struct {
 	// Owner replaces the user and the group of the header, also in ACLs. Other IDs are kept, and so is root
 	// in the changes to an image.
 	Owner grant.Owner
-	// SetID keeps the set-user-ID and set-group-ID bits of files. It is for a filesystem that is mounted with nosuid.
+	// SetID keeps the set-user-ID and set-group-ID bits of files. It is for a filesystem that is mounted with nosuid,
+	// or a directory that only root can reach.
 	SetID bool
 	// Reserve is called with the total disk usage, in steps of at least 1 MiB, before the space is used.
 	Reserve func(bytes int64) error

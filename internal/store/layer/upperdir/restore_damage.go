@@ -45,9 +45,12 @@ func (r *restorer) hideLostNames(ctx context.Context, dir restoredDir, lost *for
 			return nil
 		}
 		err := r.addWhiteout(dir.fd, name)
-		if errors.Is(err, unix.EEXIST) { // both lower layers contain it
+		if errors.Is(err, unix.EEXIST) { // several lower layers contain it
 			return nil
 		}
+		return err
+	}
+	if err := eachName(r.Lower.Pinned, at.pinned, hide); err != nil {
 		return err
 	}
 	if err := eachName(r.Lower.Snapshot, at.Snapshot, hide); err != nil {
@@ -57,18 +60,10 @@ func (r *restorer) hideLostNames(ctx context.Context, dir restoredDir, lost *for
 }
 
 // position returns that of the innermost open directory.
-func (r *restorer) position(ctx context.Context) (at format.Position, _ error) {
-	var snapshot format.Opener
-	if r.Lower.Snapshot != nil {
-		snapshot = newDirectory(r.Lower.Snapshot).open
-	}
+func (r *restorer) position(ctx context.Context) (at position, err error) {
+	lower := newLowerLayers(r.Lower)
 	for _, dir := range r.dirs.Values[1:] {
-		covered, err := snapshot.Lookup(ctx, format.Join(at.Snapshot, dir.entry.Name()))
-		if err != nil {
-			return at, err
-		}
-		at, err = at.Enter(ctx, snapshot, dir.entry, covered)
-		if err != nil {
+		if at, err = lower.enter(ctx, at, dir.entry); err != nil {
 			return at, err
 		}
 	}

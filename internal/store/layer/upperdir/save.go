@@ -28,8 +28,6 @@ type SaveOptions struct {
 	IndexDir string
 	// Changes, unless it is 0, is what [Changes] has just returned. Save then does not walk the directory for that again.
 	Changes int64
-	// Flatten includes the changes of Stack.Snapshot, so that the tree needs only the base. IndexDir is ignored.
-	Flatten bool
 	// Freeze may be nil only if nothing can write to the mount. The save then needs no space on the node.
 	Freeze *Freeze
 	// Reserve is called with the total size of the temporary files and the new index, in steps of at least 1 MiB,
@@ -52,11 +50,8 @@ type SaveOptions struct {
 // Its memory is about 3 MiB, or 6 with huge directories (see Stack.ListingSlots), and a Freeze adds up to twice
 // scratchMemory. What grows with the number of inodes is in Stack.Tables.
 //
-// Errors: those of package fsfreeze, of Freeze.Admit and of to. With Flatten, also ErrTooLarge.
+// Errors: those of package fsfreeze and of to.
 func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (layer.Result, error) {
-	if o.Flatten {
-		o.IndexDir = ""
-	}
 	sv := &saver{SaveOptions: o, sink: to, stack: s, limits: nodeLimitsOf(s)}
 	sv.space.reserve = sv.reserve
 	sv.index = openIndex(o.IndexDir, o.Parent, s.Tables)
@@ -89,20 +84,11 @@ func (s *saver) newComparison() *comparison {
 	return &comparison{upper: newUpper(s.stack), index: s.index, chunks: s.sink}
 }
 
-func (s *saver) includesSnapshot() bool { return s.Flatten && s.stack.Snapshot != nil }
-
 // measure completes s.Changes.
 func (s *saver) measure(ctx context.Context) (err error) {
 	if s.Changes == 0 {
 		s.Changes, err = s.newComparison().measure(ctx)
 	}
-	if err != nil || !s.includesSnapshot() {
-		return err
-	}
-	alone := Stack{Upper: s.stack.Snapshot, ListingSlots: s.stack.ListingSlots, Tables: s.stack.Tables}
-	snapshot := &comparison{upper: newUpper(alone)}
-	snapshotBytes, err := snapshot.measure(ctx)
-	s.Changes += snapshotBytes
 	return err
 }
 
@@ -111,14 +97,7 @@ func (s *saver) save(ctx context.Context) (layer.Result, error) {
 	if s.Freeze == nil {
 		capture = func(next format.Sink) error { return s.captureReadOnly(ctx, next) }
 	}
-	lower := s.stack
-	if s.includesSnapshot() {
-		upper := capture
-		snapshot := newDirectory(lower.Snapshot)
-		capture = func(next format.Sink) error { return format.Flatten(ctx, upper, snapshot.open, s.Omitted, next) }
-		lower.Snapshot = nil
-	}
-	below := newLowerLayers(lower)
+	below := newLowerLayers(s.stack)
 	tree := format.NewWriter(s.sink, s.Header, s.stack.Tables)
 	nextIndex := newIndexWriter(s.IndexDir, s.limits.index, &s.space)
 	defer nextIndex.close()

@@ -3,6 +3,7 @@
 package upperdir
 
 import (
+	"cmp"
 	"context"
 
 	"golang.org/x/sync/semaphore"
@@ -15,9 +16,10 @@ import (
 // Stack is the layers of an overlay, from top to bottom. Only Upper may change.
 type Stack struct {
 	Upper *beneath.Dir
-	// Snapshot was created by [Restore]. It is nil if the mount is not a fork.
-	Snapshot *beneath.Dir
-	// Base is an empty directory for the kind empty. It must be nil if it or the snapshot is not available. A
+	// Pinned is the checkpoint that a fork has started from, and Snapshot is the base snapshot. [Restore] has created
+	// both, and each is nil if the mount has none.
+	Pinned, Snapshot *beneath.Dir
+	// Base is an empty directory for the kind empty. It must be nil if any lower layer is not available. A
 	// save is complete all the same, but view.Export then reports some of its additions as replacements.
 	Base *beneath.Dir
 	// Oversize is by how many bytes the filesystem of Upper exceeds the size of its copy. A save takes that much less of
@@ -30,12 +32,13 @@ type Stack struct {
 	Tables table.Space
 }
 
-// CopyRoot gives Upper the attributes of Snapshot, because the root of an overlay shows those of its upper directory.
+// CopyRoot gives Upper the attributes of Pinned, or else of Snapshot, because the root of an overlay shows those of its
+// upper directory.
 func (s Stack) CopyRoot() error {
-	root, err := format.Opener(newDirectory(s.Snapshot).open).Lookup(context.Background(), "")
+	root, err := newDirectory(cmp.Or(s.Pinned, s.Snapshot)).opener().Lookup(context.Background(), "")
 	if root != nil {
 		root.Xattrs = root.XattrsWithout(format.XattrImpure)
 		err = setAttributes(s.Upper.Fd(), ".", root)
 	}
-	return format.FileError("copy the attributes of the snapshot's root", err)
+	return format.FileError("copy the attributes of the lower layer's root", err)
 }

@@ -194,7 +194,7 @@ func (h Head) ref(number int64) checkpoints.Ref {
 }
 
 func (h Head) openCheckpoint(ctx context.Context, number int64) (*checkpoints.Opened, error) {
-	return checkpoints.Open(ctx, h.ref(number))
+	return checkpoints.OpenChanges(ctx, h.ref(number))
 }
 
 func (h Head) restoreOptions(progress func(read, total int64)) upperdir.RestoreOptions {

@@ -56,6 +56,8 @@ func (s *Store) Offer(ctx context.Context, w Writer, options OpenOptions) (*Offe
 	switch {
 	case newest.IsDeleted():
 		return nil, ErrDeleted
+	case newest.NeedsStart(): // it would lack the changes of the fork that it was made from
+		return nil, &grant.Refusal{Code: grant.CodeWorkspaceRefused, Message: "the fork " + w.Workspace.Name + " is still being prepared: wait until it is ready"}
 	case newest.IsOpen():
 		// Any damage is met after the lock, whose release then lets the user's next takeover name that damage.
 		o.takeover = options.Takeover
@@ -91,7 +93,8 @@ func (o *Offer) Checkpoint() grant.Checkpoint { return describe(o.checkpoint) }
 
 // Base returns what the stored content was saved on top of, or the zero value if there is no such content.
 func (o *Offer) Base() grant.Base {
-	if isInUse := o.record.Newest().Exists() || o.record.Git.Exists(); !isInUse {
+	hasContent := o.record.Newest().Exists() || o.record.Git.Exists()
+	if !hasContent && !o.record.IsFork() {
 		return grant.Base{}
 	}
 	return o.record.Base
@@ -155,7 +158,7 @@ func (o *Offer) MarkResumed(ctx context.Context) (*Head, error) {
 func (o *Offer) Content(ctx context.Context, indexDir string, progress func(read, total int64)) (*Content, error) {
 	ref := o.ref(o.checkpoint.Number)
 	ref.Indexes = packIndexesIn(indexDir)
-	opened, err := checkpoints.Open(ctx, ref)
+	opened, err := checkpoints.OpenChanges(ctx, ref)
 	if err != nil {
 		return nil, fmt.Errorf("opening the checkpoint of the workspace %s: %w", o.writer.Workspace.Name, err)
 	}
@@ -179,7 +182,7 @@ type Content struct {
 func (c *Content) Write(ctx context.Context, to upperdir.Stack) error {
 	options := c.offer.restoreOptions(c.progress)
 	if c.offer.skipsDamage {
-		options.Lower = upperdir.Stack{Snapshot: to.Snapshot, Base: to.Base}
+		options.Lower = to
 		options.OnDamage = func(string) { c.lacksFiles = true }
 	}
 	_, err := upperdir.Restore(ctx, c.nodes.Wrap(c.opened.Changes), to.Upper, options)

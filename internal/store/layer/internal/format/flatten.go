@@ -5,14 +5,6 @@ import (
 	"fmt"
 )
 
-// Flatten passes on the one layer that has the effect of upper over snapshot. The coverage of both is relative to
-// the layers below them, and that of the result to the base.
-func Flatten(ctx context.Context, upper func(Sink) error, snapshot Opener, omitted Omitted, next Sink) error {
-	tables := MergeBudget
-	f := flattener{snapshot: snapshot, omitted: omitted, next: next, tables: &tables}
-	return f.run(ctx, upper)
-}
-
 func (f *flattener) run(ctx context.Context, upper func(Sink) error) error {
 	f.links = map[linkID]uint64{}
 	defer func() {
@@ -27,6 +19,8 @@ func (f *flattener) run(ctx context.Context, upper func(Sink) error) error {
 	return f.dirs.LeaveAll(f.leave)
 }
 
+// flattener passes on the one layer that has the effect of an upper layer over snapshot. The coverage of both is
+// relative to the layers below them, and that of the result to the base.
 type flattener struct {
 	snapshot Opener
 	omitted  Omitted

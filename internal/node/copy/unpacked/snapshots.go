@@ -1,6 +1,4 @@
-// Package snapshot moves snapshots between a node and the store. A Taker stores the changes of a copy as a snapshot, and
-// Forks unpacks a snapshot as a layer for new copies. docs/adr/0037 gives the reasons for this design.
-package snapshot
+package unpacked
 
 import (
 	"context"
@@ -10,62 +8,53 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
-	"github.com/datalayer/node-mounts/internal/node/copy/unpacked"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// Forks brings snapshots to a node. It is safe for concurrent use.
-type Forks struct {
-	// Trees are the unpacked snapshots.
-	Trees *unpacked.Trees
-	Store store.Store
-}
-
-// Open implements overlay.Config.OpenSnapshot.
+// OpenSnapshot unpacks the snapshot of a copy into trees, for overlay.Request.OpenSnapshot.
 //
-// A new fork always looks for the snapshot in its own namespace in the store, even if the node has it: that is what
-// authorizes the Pod, and what makes a deletion effective. An existing fork keeps its snapshot.
-func (f *Forks) Open(ctx context.Context, rec overlay.Record) (overlay.Snapshot, error) {
-	dir, err := f.Trees.Current(rec)
+// A new copy always looks for the snapshot in its own namespace in the store, even if the node has it: that is what
+// authorizes the Pod, and what makes a deletion effective. An existing copy keeps its snapshot.
+func (o *Origin) OpenSnapshot(ctx context.Context, trees *Trees, rec overlay.Record) (overlay.Snapshot, error) {
+	dir, err := trees.Current(rec)
 	if dir != "" || err != nil {
 		return overlay.Snapshot{Dir: dir, Depth: rec.Base.Depth}, err
 	}
-	series := unpacked.Origin(f.Store, rec)
-	head, err := series.Head(ctx)
+	bases, err := o.Find(ctx, rec)
 	if err != nil {
 		return overlay.Snapshot{}, explainHead(rec, err)
 	}
-	content, err := find(head, rec)
+	content, err := findSnapshot(bases.Head, rec)
 	if err != nil {
 		return overlay.Snapshot{}, err
 	}
-	from := unpacked.Source{Series: series, Layer: content, CoversBase: rec.Base.Source != ""}
-	dir, err = f.Trees.Get(ctx, rec, from)
-	if errors.Is(err, layer.ErrDamaged) && unpacked.AcceptsDamage(ctx, f.Store, rec) {
-		dir, err = f.Trees.GetIntactFiles(ctx, rec, from)
+	from := Source{Bases: bases, Layer: content, CoversBase: rec.Base.Source != ""}
+	dir, err = trees.Get(ctx, rec, from)
+	if errors.Is(err, layer.ErrDamaged) && AcceptsDamage(ctx, o.Store, rec) {
+		dir, err = trees.GetIntactFiles(ctx, rec, from)
 	}
 	switch {
 	case errors.Is(err, layer.ErrDamaged) && rec.IsWorkspace():
-		return overlay.Snapshot{}, unpacked.ExplainDamage(ctx, f.Store, rec, "its base snapshot")
+		return overlay.Snapshot{}, ExplainDamage(ctx, o.Store, rec, "its base snapshot")
 	case errors.Is(err, layer.ErrDamaged):
-		return overlay.Snapshot{}, unpacked.ExplainDamage(ctx, f.Store, rec, "the store")
+		return overlay.Snapshot{}, ExplainDamage(ctx, o.Store, rec, "the store")
 	case err != nil:
 		return overlay.Snapshot{}, explainHead(rec, err)
 	}
-	return overlay.Snapshot{Dir: dir, Depth: head.Base.Depth}, nil
+	return overlay.Snapshot{Dir: dir, Depth: bases.Head.Base.Depth}, nil
 }
 
-// find returns the content of rec's snapshot in the head of its origin, if that has the digest and the base that rec
+// findSnapshot returns the content of rec's snapshot in the head of its origin, if that has the digest and the base that rec
 // expects.
-func find(head records.Record, rec overlay.Record) (records.Layer, error) {
+func findSnapshot(head records.Record, rec overlay.Record) (records.Layer, error) {
 	name := rec.Snapshot.Name
 	content := head.Snapshot
 	if !rec.IsWorkspace() {
-		// A fork that has lost its unpacked snapshot gets it again for as long as that is retained.
-		isNewFork := rec.SnapshotDir == ""
-		comesTooLate := isNewFork && head.IsDeleted()
+		// A copy that has lost its unpacked snapshot gets it again for as long as that is retained.
+		isNewCopy := rec.SnapshotDir == ""
+		comesTooLate := isNewCopy && head.IsDeleted()
 		if head.Purged || comesTooLate || !store.BelongsTo(head, rec.Pod, records.KindSnapshot, name) {
 			return records.Layer{}, errNoSnapshot(name)
 		}
