@@ -18,4 +18,10 @@ type Checkpoint struct {
 	AddedBytes int64 `json:"addedBytes"`
 	// RewoundTo is 0, unless a rewind has created the checkpoint. It is then the number of the one with the same content.
 	RewoundTo int64 `json:"rewoundTo,omitempty"`
+	// PromotedFrom is set if a promotion has created the checkpoint, and is the name of the fork with the same content.
+	PromotedFrom string `json:"promotedFrom,omitempty"`
+	// Pinned is true if a user has pinned the checkpoint, and Forks is the number of forks that need it. Only
+	// [Export.Checkpoints] sets them.
+	Pinned bool `json:"pinned,omitempty"`
+	Forks  int  `json:"forks,omitempty"`
 }

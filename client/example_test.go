@@ -80,19 +80,45 @@ func ExampleMountBindings() {
 	fmt.Println(err)
 }
 
-// This example takes a snapshot of one Pod's copy of a repository, and forks it into another Pod.
+// This example takes a snapshot of a workspace's newest checkpoint, and mounts a copy of it.
 func ExampleSnapshots() {
 	var api kubernetes.Interface // as in the package's example
 	var other client.PodRef
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	_, err := client.NewSnapshots(api.CoreV1().RESTClient()).Create(ctx,
-		metav1.ObjectMeta{Namespace: "sandboxes", Name: "deps"}, v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: "builder"}, Target: "app"})
+		metav1.ObjectMeta{Namespace: "sandboxes", Name: "deps"}, v1alpha1.MountSnapshotSpec{Workspace: &v1alpha1.WorkspaceRef{Name: "builder"}})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	// The controller mounts the fork once the snapshot is stored.
-	fork := v1alpha1.Mount{Target: "app", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}
-	fmt.Println(client.NewMountBindings(api.CoreV1().RESTClient()).Apply(ctx, client.NewBinding(other, v1alpha1.Access{}, fork)))
+	// The controller mounts the copy once the snapshot is stored.
+	app := v1alpha1.Mount{Target: "app", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}
+	fmt.Println(client.NewMountBindings(api.CoreV1().RESTClient()).Apply(ctx, client.NewBinding(other, v1alpha1.Access{}, app)))
+}
+
+// This example tries a change in a fork of a workspace, and keeps the result.
+func ExampleWorkspaces_Fork() {
+	var api kubernetes.Interface // as in the package's example
+	var other client.PodRef
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	defer cancel()
+	workspaces := client.NewWorkspaces(api.CoreV1().RESTClient())
+	start, err := workspaces.Save(ctx, "sandboxes", "ada", "", nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fork, err := workspaces.Fork(ctx, start, other, client.ForkOptions{}, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	// The other Pod now works in the fork.
+	result, err := workspaces.Save(ctx, "sandboxes", fork.Workspace.Name, "", nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println(workspaces.Promote(ctx, result, "ada", nil))
 }

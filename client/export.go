@@ -43,7 +43,8 @@ type Export struct {
 	// what the workspace has started from.
 	Checkpoint *Checkpoint
 	// Since is the state of a workspace that Diff, Patch and Tar compare with. If it is nil, they compare with the
-	// commit, the image or the empty directory, and so include the changes in a base snapshot.
+	// commit, the image or the empty directory, and so include the changes in a base snapshot. A fork is instead
+	// compared with the state in which it was forked.
 	Since *Checkpoint
 	// Ignored makes Diff and Patch include .git, and what the base's .gitignore files ignore.
 	Ignored bool

@@ -1,166 +1,201 @@
 package client
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
-	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/apimachinery/pkg/util/rand"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
-
-// A fork of a checkpoint starts from a MountSnapshot. All forks of one checkpoint compute the same name for it, so that a
-// node unpacks it once. A fork needs it only until it is mounted, so it has a TTL, which each caller extends to cover its
-// own wait. python/src/node_mounts/_forks.py does the same.
 
 const (
-	// maxForkWait is how long a snapshot is kept for a caller with a later deadline, or none.
-	maxForkWait = time.Hour
-	// forkClockSkew is by how much the caller's clock may be behind the cluster's.
-	forkClockSkew = 2 * time.Minute
-	// forkSlack is added to each new TTL, so that most callers need not write one.
-	forkSlack = 3 * time.Minute
+	// nameSuffixLength is the number of random characters in a generated name, as in those of the API server.
+	nameSuffixLength = 5
+	// maxNamedForks is how many forks an error names.
+	maxNamedForks = 5
 )
 
-// ForFork returns a stored snapshot of a checkpoint, to name in [v1alpha1.Mount.Snapshot] or to pass to
-// [Snapshots.Fork]. All calls for the same checkpoint and access share it. It is purged some minutes after the last of
-// their deadlines, which counts as an hour at most, so mount the fork within ctx. A mounted fork does not need it.
+// ForkOptions are the settings of a fork, which are all optional.
+type ForkOptions struct {
+	// Name is that of the fork's Workspace, which must not exist yet. By default, it is generated.
+	Name string
+	// Target defaults to the last target of the workspace that is forked.
+	Target string
+	// Size, History and IdleTTLSeconds are as in [v1alpha1.WorkspaceSpec].
+	Size           *resource.Quantity
+	History        v1alpha1.History
+	IdleTTLSeconds int32
+}
+
+// Fork is a mounted fork. To end it, call [MountBindings.Unmount], and then [Workspaces.Delete].
+type Fork struct {
+	Workspace *v1alpha1.Workspace
+	Binding   *v1alpha1.MountBinding
+}
+
+// Fork mounts a new temporary workspace that starts from a checkpoint, and waits until the Pod sees it. To fork the
+// present state, pass the result of [Workspaces.Save]. The fork gets the user and the policy of the checkpoint's
+// workspace. The Pod must be in the same namespace, and pod.UID must be set. caller is as for [Workspaces.Save].
 //
-// It also needs the permissions to get workspaces, and to update and delete mountsnapshots. progress and the errors are as
-// for [Snapshots.Wait].
-func (s *Snapshots) ForFork(ctx context.Context, of Checkpoint, access v1alpha1.Access, progress func(written, total int64)) (*v1alpha1.MountSnapshot, error) {
+// A refusal is a [*MountError]. After any error, Fork deletes its MountBinding, and also the fork unless a Pod has used
+// it. That takes up to 20 more seconds, even if ctx has ended.
+func (c *Workspaces) Fork(ctx context.Context, of Checkpoint, pod PodRef, options ForkOptions, caller *v1alpha1.Author) (Fork, error) {
+	desired, err := c.forkBinding(ctx, of, pod, options, caller)
+	if err != nil {
+		return Fork{}, err
+	}
+	fork, err := c.mountFork(ctx, desired)
+	if err == nil {
+		return fork, nil
+	}
+	if undoErr := c.undoFork(context.WithoutCancel(ctx), desired); undoErr != nil {
+		return Fork{}, errors.Join(err, fmt.Errorf("the fork %s may remain: %w", desired.Spec.Mounts[0].Workspace.Name, undoErr))
+	}
+	return Fork{}, err
+}
+
+// forkBinding returns the binding whose template creates a fork. It changes nothing.
+func (c *Workspaces) forkBinding(ctx context.Context, of Checkpoint, pod PodRef, options ForkOptions, caller *v1alpha1.Author) (*v1alpha1.MountBinding, error) {
+	if pod.Namespace != of.Namespace {
+		return nil, fmt.Errorf("a workspace of the namespace %s cannot be forked into a Pod of %s", of.Namespace, pod.Namespace)
+	}
 	if err := of.requireSaved(); err != nil {
 		return nil, err
 	}
-	w, err := NewWorkspaces(s.api).Require(ctx, of.Namespace, of.Workspace)
+	origin, err := c.Require(ctx, of.Namespace, of.Workspace)
 	if err != nil {
 		return nil, err
 	}
-	desired := snapshotForForks(w, of, access)
-	for {
-		snapshot, err := retryRaces(ctx, func() (*v1alpha1.MountSnapshot, error) { return s.createOrExtend(ctx, desired) })
-		if err != nil {
-			return nil, fmt.Errorf("take a snapshot of the checkpoint %d: %w", of.Number, err)
-		}
-		stored, err := s.Wait(ctx, snapshot, progress)
-		if apierrors.IsNotFound(err) { // another caller has seen it fail
-			continue
-		}
-		if failure, ok := errors.AsType[*MountError](err); ok && v1alpha1.Explain(failure.Reason).State == v1alpha1.MountFailed {
-			return nil, errors.Join(failure, s.Delete(ctx, snapshot))
-		}
-		return stored, err
-	}
-}
-
-// snapshotForForks returns the snapshot that forks of a checkpoint share, without its TTL.
-func snapshotForForks(w *v1alpha1.Workspace, of Checkpoint, access v1alpha1.Access) *v1alpha1.MountSnapshot {
-	author := ""
+	access := origin.Spec.Access
 	if access.Author != nil {
-		author = access.Author.Name
+		if caller == nil || caller.Name != access.Author.Name {
+			return nil, &MountError{Reason: v1alpha1.ReasonPolicyDenied, Message: "the workspace " + origin.Name + " belongs to another user, and only its owner can fork it"}
+		}
+		access.Author = caller // admission refuses a group that they have left
 	}
-	// The name changes with each drop of history, so that no later fork uses a dropped checkpoint, or keeps it alive.
-	identity := fmt.Appendf(nil, "%s\n%d\n%d\n%s\n%s\n%s\n%s", w.UID, w.Status.DropHistory.Request, of.Number, of.Digest, access.PolicyName(), author, access.User)
-	prefix := strings.ReplaceAll(fmt.Sprintf("%.34s", w.Name), ".", "-")
-	return &v1alpha1.MountSnapshot{
-		ObjectMeta: metav1.ObjectMeta{
-			Namespace: w.Namespace, Name: fmt.Sprintf("%s-%d-%.5x%s", prefix, of.Number, sha256.Sum256(identity), v1alpha1.ForForksSuffix),
-			Labels: map[string]string{v1alpha1.ForForksLabel: "true"},
-		},
-		Spec: v1alpha1.MountSnapshotSpec{Access: access, Workspace: &v1alpha1.WorkspaceRef{Name: w.Name, Checkpoint: of.Number, Digest: of.Digest}},
+	target := cmp.Or(options.Target, origin.Status.Target)
+	if target == "" {
+		return nil, fmt.Errorf("the fork needs a target, because the workspace %s has never been mounted", origin.Name)
 	}
-}
-
-// createOrExtend makes the desired snapshot exist until the deadline of ctx. The controller deletes only the version that
-// it has seen expire, so an extension that succeeds is never too late.
-func (s *Snapshots) createOrExtend(ctx context.Context, desired *v1alpha1.MountSnapshot) (*v1alpha1.MountSnapshot, error) {
-	current, err := s.Get(ctx, desired.Namespace, desired.Name)
-	if apierrors.IsNotFound(err) {
-		return s.createForForks(ctx, desired)
-	}
-	if err != nil {
+	prefix := strings.ReplaceAll(fmt.Sprintf("%.52s-fork-", origin.Name), ".", "-")
+	name := cmp.Or(options.Name, prefix+rand.String(nameSuffixLength))
+	if err := c.checkNameIsFree(ctx, of.Namespace, name); err != nil {
 		return nil, err
 	}
-	if current.DeletionTimestamp != nil {
-		if err := s.WaitDeleted(ctx, current); err != nil {
-			return nil, err
-		}
-		return s.createForForks(ctx, desired)
+	template := &v1alpha1.WorkspaceTemplate{
+		Fork: &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: of.Number, Digest: of.Digest},
+		Size: options.Size, History: options.History, IdleTTLSeconds: options.IdleTTLSeconds,
 	}
-	// Any user of the namespace can compute the name.
-	isOfCheckpoint := current.Spec.Workspace != nil && *current.Spec.Workspace == *desired.Spec.Workspace
-	if !isOfCheckpoint || current.Spec.UserID() != desired.Spec.UserID() {
-		return nil, &MountError{Reason: v1alpha1.ReasonSnapshotRefused, Message: "the snapshot " + current.Name + " exists, and is of another checkpoint or user"}
-	}
-	needed := max(time.Since(current.CreationTimestamp.Time), 0) + forkLifetime(ctx)
-	if current.Spec.TTLSeconds == 0 || current.Spec.TTLSeconds >= wholeSeconds(needed) {
-		return current, nil
-	}
-	current.Spec.TTLSeconds = wholeSeconds(needed + forkSlack)
-	current.Spec.Author = desired.Spec.Author // admission refuses a group that they have left
-	extended, err := send[v1alpha1.MountSnapshot](ctx, withJSON(s.api.Put().Name(current.Name)), snapshotsResource, current.Namespace, current)
-	if apierrors.IsNotFound(err) {
-		return s.createForForks(ctx, desired)
-	}
-	return extended, err
+	binding := NewBinding(pod, access, v1alpha1.Mount{Target: target, Workspace: &v1alpha1.WorkspaceSource{Name: name, Template: template}})
+	// With a known name, undoFork finds the binding even if the response to its creation is lost.
+	binding.Name = binding.GenerateName + rand.String(nameSuffixLength)
+	return binding, nil
 }
 
-func (s *Snapshots) createForForks(ctx context.Context, desired *v1alpha1.MountSnapshot) (*v1alpha1.MountSnapshot, error) {
-	spec := desired.Spec
-	spec.TTLSeconds = wholeSeconds(forkLifetime(ctx) + forkSlack)
-	return s.Create(ctx, desired.ObjectMeta, spec)
-}
-
-// forkLifetime returns for how much longer the caller needs its snapshot.
-func forkLifetime(ctx context.Context) time.Duration {
-	wait := maxForkWait
-	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
-		wait = min(wait, time.Until(deadline))
+// checkNameIsFree keeps a fork's template from replacing an existing workspace, and undoFork from deleting one.
+func (c *Workspaces) checkNameIsFree(ctx context.Context, namespace, name string) error {
+	_, err := c.Get(ctx, namespace, name)
+	if err == nil {
+		return apierrors.NewAlreadyExists(v1alpha1.GroupVersion.WithResource(workspacesResource).GroupResource(), name)
 	}
-	return wait + forkClockSkew
+	return ignoreNotFound(err)
 }
 
-func wholeSeconds(d time.Duration) int32 { return int32(min(math.Ceil(d.Seconds()), math.MaxInt32)) }
-
-// purgeForForks purges the snapshots that [Snapshots.ForFork] has taken of the checkpoints before oldest. It returns the
-// names of the workspace's other snapshots that may have earlier content.
-func (s *Snapshots) purgeForForks(ctx context.Context, oldest Checkpoint) (remaining []string, _ error) {
-	response, err := sendRaw(ctx, s.api.Get(), snapshotsResource, oldest.Namespace, nil)
+func (c *Workspaces) mountFork(ctx context.Context, desired *v1alpha1.MountBinding) (Fork, error) {
+	bindings := NewMountBindings(c.api)
+	written, err := bindings.Apply(ctx, desired)
 	if err != nil {
-		return nil, fmt.Errorf("list the snapshots: %w", err)
+		return Fork{}, err
 	}
-	all, err := decode.List[v1alpha1.MountSnapshot](response)
+	ready, err := bindings.Wait(ctx, written)
 	if err != nil {
-		return nil, fmt.Errorf("read the snapshots: %w", err)
+		return Fork{}, err
 	}
-	for i := range all {
-		snapshot := &all[i]
-		of := snapshot.Spec.Workspace
-		if of == nil || of.Name != oldest.Workspace || of.Checkpoint >= oldest.Number {
-			continue
+	w, err := c.Get(ctx, desired.Namespace, desired.Spec.Mounts[0].Workspace.Name)
+	return Fork{Workspace: w, Binding: ready}, err
+}
+
+// undoFork deletes what mountFork has created. If a lagging controller creates the fork even later, its idle TTL ends it.
+func (c *Workspaces) undoFork(ctx context.Context, desired *v1alpha1.MountBinding) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*withdrawTimeout)
+	defer cancel()
+	if err := NewMountBindings(c.api).withdraw(ctx, desired.Namespace, desired.Name); err != nil {
+		return err
+	}
+	source := desired.Spec.Mounts[0].Workspace
+	w, err := c.Get(ctx, desired.Namespace, source.Name)
+	switch {
+	case err != nil:
+		return ignoreNotFound(err)
+	case !source.Template.Continues(w.Spec): // another call has taken the name
+		return nil
+	case w.Status.Writer != "" || w.Status.Target != "": // a checkpoint proves nothing, because a fork of a fork starts with one
+		return errors.New("a Pod has used it, so it is kept until you delete it or its idle TTL ends")
+	}
+	return c.purge(ctx, w)
+}
+
+// withdraw deletes a binding, if it exists. It first gives the controller time to confirm that the mounts are gone, so
+// that their templates create nothing afterwards.
+func (c *MountBindings) withdraw(ctx context.Context, namespace, name string) error {
+	binding, err := c.Get(ctx, namespace, name)
+	if err != nil {
+		return ignoreNotFound(err)
+	}
+	unmountCtx, cancel := context.WithTimeout(ctx, withdrawTimeout)
+	defer cancel()
+	_ = c.Unmount(unmountCtx, binding) // without that confirmation, the deletion still revokes the mounts
+	return c.Delete(ctx, binding)
+}
+
+// Promote gives the workspace into the content of a fork's checkpoint, and merges nothing. To promote the fork's present
+// state, pass the result of [Workspaces.Save]. into is the fork's parent or another fork of the same checkpoint, or "" for
+// the workspace that was forked. The fork stays as it is.
+//
+// A promotion is a rewind, so the rest is as for [Workspaces.Rewind], and a rewind to the result's Previous undoes it.
+func (c *Workspaces) Promote(ctx context.Context, of Checkpoint, into string, caller *v1alpha1.Author) (Rewound, error) {
+	fork, err := c.Require(ctx, of.Namespace, of.Workspace)
+	if err != nil {
+		return Rewound{}, err
+	}
+	if fork.Spec.Fork == nil {
+		return Rewound{}, fmt.Errorf("the workspace %s is not a fork, so it cannot be promoted", fork.Name)
+	}
+	return c.rewind(ctx, cmp.Or(into, fork.Spec.Fork.Workspace), of, caller)
+}
+
+// checkNoForks refuses the purge of a parent if one of its forks exists and is not being deleted. The controller would
+// accept that purge, and carry it out whenever the last fork is gone.
+func (c *Workspaces) checkNoForks(ctx context.Context, namespace, parent string, forks []string) error {
+	var remaining []string
+	for _, name := range forks {
+		fork, err := c.Get(ctx, namespace, name)
+		if ignoreNotFound(err) != nil {
+			return fmt.Errorf("read the fork %s: %w", name, err)
 		}
-		if snapshot.Labels[v1alpha1.ForForksLabel] == "" {
-			remaining = append(remaining, snapshot.Name)
-			continue
+		remains := err == nil && fork.Spec.Fork != nil && fork.DeletionTimestamp == nil
+		if remains {
+			remaining = append(remaining, name)
 		}
-		err := s.Delete(ctx, snapshot)
-		if apierrors.IsForbidden(err) { // the workspace is shared with the user whose snapshot it is
-			remaining = append(remaining, snapshot.Name)
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		if err := s.WaitDeleted(ctx, snapshot); err != nil {
-			return nil, err
+		if len(remaining) > maxNamedForks {
+			break
 		}
 	}
-	return remaining, nil
+	if len(remaining) == 0 {
+		return nil
+	}
+	return &MountError{Reason: v1alpha1.ReasonCheckpointPinned, Message: "the files of " + parent + " are needed by its forks: " + nameForks(remaining)}
+}
+
+func nameForks(names []string) string {
+	if len(names) > maxNamedForks {
+		return strings.Join(names[:maxNamedForks], ", ") + " and more"
+	}
+	return strings.Join(names, ", ")
 }

@@ -52,7 +52,7 @@ func (c *Workspaces) Save(ctx context.Context, namespace, name, note string, cal
 func checkpointOf(w *v1alpha1.Workspace, c v1alpha1.Checkpoint) Checkpoint {
 	return Checkpoint{
 		Namespace: w.Namespace, Workspace: w.Name, Number: c.Number, Digest: c.Digest, SavedAt: c.SavedAt.UTC(),
-		Note: c.Note, AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo,
+		Note: c.Note, AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom,
 	}
 }
 
@@ -64,7 +64,7 @@ func (c Checkpoint) requireSaved() error {
 	return &MountError{Reason: v1alpha1.ReasonCheckpointNotFound, Message: fmt.Sprintf("the workspace %s has no checkpoint %d: numbers start at 1", c.Workspace, c.Number)}
 }
 
-// Rewound is the result of a rewind.
+// Rewound is the result of a rewind or a promotion.
 type Rewound struct {
 	// Checkpoint is the one that the rewind has added.
 	Checkpoint Checkpoint `json:"checkpoint"`
@@ -79,14 +79,22 @@ type Rewound struct {
 // If ctx ends first, Rewind cancels the request, which takes up to 10 more seconds, and succeeds if that was too late.
 // After an error, the rewind has not happened and never will, unless that wraps [ErrMayStillHappen] or [ErrOvertaken].
 func (c *Workspaces) Rewind(ctx context.Context, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
+	return c.rewind(ctx, to.Workspace, to, caller)
+}
+
+// rewind rewinds the named workspace. With a checkpoint of another workspace, that is a promotion.
+func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
 	if err := to.requireSaved(); err != nil {
 		return Rewound{}, err
 	}
 	isFree := func(w *v1alpha1.Workspace) bool { return w.Prepared() && !w.HasRewindRequest() }
 	var sent *v1alpha1.Workspace
-	w, err := c.updateWhen(ctx, to.Namespace, to.Workspace, caller, isFree, func(w *v1alpha1.Workspace) {
+	w, err := c.updateWhen(ctx, to.Namespace, name, caller, isFree, func(w *v1alpha1.Workspace) {
 		number := max(w.Spec.Rewind.Request, w.Status.Rewind.Request) + 1
 		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest}
+		if to.Workspace != name {
+			w.Spec.Rewind.Fork = to.Workspace
+		}
 		sent = w
 	})
 	if err != nil && !errors.Is(err, errUnconfirmed) {
@@ -162,9 +170,8 @@ func (c *Workspaces) cancelRewind(ctx context.Context, sent *v1alpha1.Workspace,
 	return rewound, nil
 }
 
-// Remains lists what may still have files of a history that was dropped. So may backups of the store, forks,
-// workspaces that have started from one of its snapshots, retained snapshots, and snapshots that were taken of the
-// workspace's Pod and target.
+// Remains lists what may still have files of a history that was dropped. So may backups of the store, retained
+// snapshots, snapshots of its forks, and the copies and workspaces that have started from any of those snapshots.
 type Remains struct {
 	// Snapshots has the names of the workspace's MountSnapshots.
 	Snapshots []string `json:"snapshots"`
@@ -173,9 +180,10 @@ type Remains struct {
 }
 
 // DropHistory saves a workspace, and removes all earlier checkpoints from the store, with the data that only they have.
-// That cannot be undone. It also purges their snapshots from [Snapshots.ForFork]. caller is as for [Workspaces.Save].
+// That cannot be undone. caller is as for [Workspaces.Save].
 //
-// A refusal is a [*MountError]. After an error that wraps [ErrMayStillHappen], the same checkpoints may go later.
+// A refusal is a [*MountError], with [v1alpha1.ReasonCheckpointPinned] if one of those checkpoints is pinned or forked.
+// After an error that wraps [ErrMayStillHappen], the same checkpoints may go later.
 func (c *Workspaces) DropHistory(ctx context.Context, namespace, name string, caller *v1alpha1.Author) (Remains, error) {
 	newest, err := c.Save(ctx, namespace, name, "", caller)
 	if err != nil || newest.Number == 0 {
@@ -208,11 +216,21 @@ func (c *Workspaces) DropHistoryBefore(ctx context.Context, oldest Checkpoint, c
 	if err := requestError(w.Status.DropHistory, request); err != nil {
 		return Remains{}, err
 	}
-	snapshots, err := NewSnapshots(c.api).purgeForForks(ctx, oldest)
+	return c.findRemains(ctx, w, oldest.Number)
+}
+
+// findRemains returns what may contain files of the checkpoints of w before oldest.
+func (c *Workspaces) findRemains(ctx context.Context, w *v1alpha1.Workspace, oldest int64) (Remains, error) {
+	snapshots, err := list[v1alpha1.MountSnapshot](ctx, c.api.Get(), snapshotsResource, w.Namespace)
 	if err != nil {
-		return Remains{}, fmt.Errorf("the history is dropped, but the snapshots for its forks may remain: %w", err)
+		return Remains{}, fmt.Errorf("the history is dropped, but what remains of it is unknown: %w", err)
 	}
-	remains := Remains{Snapshots: snapshots}
+	var remains Remains
+	for _, snapshot := range snapshots {
+		if of := snapshot.Spec.Workspace; of != nil && of.Name == w.Name && of.Checkpoint < oldest {
+			remains.Snapshots = append(remains.Snapshots, snapshot.Name)
+		}
+	}
 	for _, changes := range w.Status.Recovered {
 		remains.Recovered = append(remains.Recovered, changes.Writer)
 	}

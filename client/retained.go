@@ -36,8 +36,14 @@ func (c *Retained) List(ctx context.Context, namespace string) ([]v1alpha1.Retai
 }
 
 // Purge deletes the files for ever, and waits for that. It is for their owner or an administrator. It never purges
-// files that an object has adopted since r was read, nor those of another cluster.
+// files that an object has adopted since r was read, nor those of another cluster. Like [Workspaces.Delete], it refuses
+// files that forks need.
 func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
+	if r.IsInOwnNamespace() {
+		if err := NewWorkspaces(c.api).checkNoForks(ctx, r.Namespace, r.Data.Name, r.Data.Forks); err != nil {
+			return err
+		}
+	}
 	if err := c.requestPurge(ctx, r); err != nil {
 		return err
 	}
@@ -69,6 +75,9 @@ func (c *Retained) WaitGone(ctx context.Context, r *v1alpha1.RetainedData) error
 	_, err := waitFor(ctx, c.api, retainedResource, r, func(current *v1alpha1.RetainedData) (bool, error) {
 		if current.Data.IsAdoptable() && !r.Data.IsAdoptable() {
 			return true, nil
+		}
+		if forks := current.Data.Forks; len(forks) > 0 && v1alpha1.PurgeRequested(current) {
+			return false, &MountError{Reason: v1alpha1.ReasonInProgress, Message: "the purge of " + r.Data.Name + " waits for those of its forks: " + nameForks(forks)}
 		}
 		return false, pending
 	})

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,10 +20,10 @@ const (
 	snapshotStartTimeout = 30 * time.Second
 )
 
-// Snapshots takes snapshots of writable copies. It needs the get and create permissions on mountsnapshots, and is safe
+// Snapshots takes snapshots of workspaces. It needs the get and create permissions on mountsnapshots, and is safe
 // for concurrent use. Its errors wrap [ErrNoController], the context's error or an API error, unless stated otherwise.
 //
-// To fork a snapshot, name it in [v1alpha1.Mount.Snapshot]. An Operator uses [Snapshots.Fork].
+// To mount a copy of a snapshot, name it in [v1alpha1.Mount.Snapshot]. An Operator uses [Snapshots.Copy].
 type Snapshots struct {
 	api rest.Interface
 }
@@ -34,13 +33,13 @@ type Snapshots struct {
 func NewSnapshots(api rest.Interface) *Snapshots { return &Snapshots{api: api} }
 
 // Create requests a snapshot, and returns the new object for [Snapshots.Wait]. object needs a namespace, and a name or
-// a generateName.
+// a generateName. A snapshot is of a checkpoint, so call [Workspaces.Save] first to include the present state.
 func (s *Snapshots) Create(ctx context.Context, object metav1.ObjectMeta, spec v1alpha1.MountSnapshotSpec) (*v1alpha1.MountSnapshot, error) {
 	o := &v1alpha1.MountSnapshot{ObjectMeta: object, Spec: spec}
 	o.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind("MountSnapshot"))
 	created, err := send[v1alpha1.MountSnapshot](ctx, withJSON(s.api.Post()), snapshotsResource, object.Namespace, o)
 	if err != nil {
-		return nil, fmt.Errorf("take a snapshot of %s: %w", cmp.Or(spec.Target, "a workspace"), err)
+		return nil, fmt.Errorf("take a snapshot: %w", err)
 	}
 	return created, nil
 }
@@ -50,7 +49,7 @@ func (s *Snapshots) Get(ctx context.Context, namespace, name string) (*v1alpha1.
 	return send[v1alpha1.MountSnapshot](ctx, s.api.Get().Name(name), snapshotsResource, namespace, nil)
 }
 
-// Delete deletes a snapshot and purges its content, which cannot be undone. Mounted forks and workspaces that started
+// Delete deletes a snapshot and purges its content, which cannot be undone. Mounted copies and workspaces that started
 // from it are not affected. It also needs the patch and delete permissions, and does not wait.
 func (s *Snapshots) Delete(ctx context.Context, snapshot *v1alpha1.MountSnapshot) error {
 	return storedObject{snapshot, s.api, snapshotsResource}.deleteAndPurge(ctx)
@@ -128,26 +127,23 @@ func (s *Snapshots) getAndWait(ctx context.Context, namespace, name string, prog
 	return s.Wait(ctx, snapshot, progress)
 }
 
-// Fork returns m as an entry for [Client] that starts from the named snapshot, in any Pod of the namespace. m needs only
+// Copy returns m as an entry for [Client] that starts from the named snapshot, in any Pod of the namespace. m needs only
 // a Target: the base, and by default the size, are those of the snapshot. A private repository still needs the Pod's
 // own Secret. The errors are those of [Snapshots.Stored] and [grant.Clean].
 //
 // The result pins the snapshot's content. Grant the same result again to keep a mount as it is, even after the snapshot has
 // been deleted or recreated.
-func (s *Snapshots) Fork(ctx context.Context, namespace, name string, m grant.Mount, progress func(written, total int64)) (grant.Mount, error) {
+func (s *Snapshots) Copy(ctx context.Context, namespace, name string, m grant.Mount, progress func(written, total int64)) (grant.Mount, error) {
 	snapshot, err := s.Stored(ctx, namespace, name, progress)
 	if err != nil {
 		return grant.Mount{}, err
 	}
-	if snapshot.Spec.Temporary {
-		return grant.Mount{}, &MountError{Reason: v1alpha1.ReasonSnapshotRefused, Message: "the snapshot " + name + " is temporary, and serves only a diff or an export"}
-	}
 	m.Snapshot = name
-	fork := v1alpha1.MountOf(m).FromSnapshot(snapshot)
-	fork.UID = m.UID
-	fork.User = m.User
-	fork.Request = m.Request
-	fork.Missing = m.Missing
-	fork.Secret = m.Secret
-	return grant.Clean(fork)
+	entry := v1alpha1.MountOf(m).FromSnapshot(snapshot)
+	entry.UID = m.UID
+	entry.User = m.User
+	entry.Request = m.Request
+	entry.Missing = m.Missing
+	entry.Secret = m.Secret
+	return grant.Clean(entry)
 }

@@ -123,32 +123,32 @@ func TestWaitingForASnapshotEndsIfItCannotBeStored(t *testing.T) {
 	})
 }
 
-func TestAForkWaitsForItsSnapshotAndTakesItsBase(t *testing.T) {
+func TestACopyWaitsForItsSnapshotAndTakesItsBase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		want := grant.Mount{
 			Kind: grant.KindGit, Source: "https://example.org/app", Revision: commit, Target: "app",
 			Mode: grant.CopyOnWrite, Size: grant.DefaultSize, Snapshot: "deps@id-1@" + stored().Status.Digest,
 		}
 		s := snapshotsWith(t, inProgress(0), stored())
-		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil); err != nil || got != want {
+		if got, err := s.Copy(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil); err != nil || got != want {
 			t.Errorf("%+v, %v", got, err)
 		}
 		want.User, want.Secret, want.Size = "ada", "token", 1<<30
-		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app", User: "ada", Secret: "token", Size: 1 << 30}, nil); err != nil || got != want {
+		if got, err := s.Copy(t.Context(), namespace, "deps", grant.Mount{Target: "app", User: "ada", Secret: "token", Size: 1 << 30}, nil); err != nil || got != want {
 			t.Errorf("with options: %+v, %v", got, err)
 		}
 	})
 }
 
-func TestAForkOfAnUnusableSnapshotIsRefused(t *testing.T) {
-	fork := func(response any) error {
-		_, err := snapshotsWith(t, response).Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil)
+func TestACopyOfAnUnusableSnapshotIsRefused(t *testing.T) {
+	mountCopy := func(response any) error {
+		_, err := snapshotsWith(t, response).Copy(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil)
 		return err
 	}
 	deleting := stored()
 	deleting.DeletionTimestamp = new(metav1.Now())
-	wantsReason(t, fork(snapshotNotFound()), v1alpha1.ReasonSnapshotNotFound)
-	wantsReason(t, fork(deleting), v1alpha1.ReasonSnapshotNotFound)
-	wantsReason(t, fork(snapshot(metav1.ConditionFalse, v1alpha1.ReasonSnapshotFailed, 0)), v1alpha1.ReasonSnapshotRefused)
-	wants(t, fork(http.StatusNotFound), client.ErrNoController)
+	wantsReason(t, mountCopy(snapshotNotFound()), v1alpha1.ReasonSnapshotNotFound)
+	wantsReason(t, mountCopy(deleting), v1alpha1.ReasonSnapshotNotFound)
+	wantsReason(t, mountCopy(snapshot(metav1.ConditionFalse, v1alpha1.ReasonSnapshotFailed, 0)), v1alpha1.ReasonSnapshotRefused)
+	wants(t, mountCopy(http.StatusNotFound), client.ErrNoController)
 }

@@ -89,10 +89,13 @@ func (o Objects) Len() int {
 }
 
 // Of returns the objects that [Users.Delete] deletes for a user. That omits the retained data of other clusters.
+// Forks precede the other workspaces.
 func (o Objects) Of(user User) Objects {
+	forks := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork != nil })
+	others := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork == nil })
 	return Objects{
 		Bindings:   filter(o.Bindings, func(b *v1alpha1.MountBinding) bool { return user.Owns(b.Spec.Access) }),
-		Workspaces: filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return user.Owns(w.Spec.Access) }),
+		Workspaces: filter(slices.Concat(forks, others), func(w *v1alpha1.Workspace) bool { return user.Owns(w.Spec.Access) }),
 		Snapshots:  filter(o.Snapshots, func(s *v1alpha1.MountSnapshot) bool { return user.Owns(s.Spec.Access) }),
 		Retained: filter(o.Retained, func(r *v1alpha1.RetainedData) bool {
 			return user.Owns(r.Data.Owner.Access()) && r.Data.Reason != v1alpha1.RetainedOtherCluster
@@ -170,14 +173,15 @@ func (c *Users) Delete(ctx context.Context, namespace string, user User) error {
 }
 
 // deleteAll asks for all deletions before it waits for any, so that a workspace on a lost node keeps nothing else. The
-// bindings go first: they keep workspaces mounted, and their templates create them.
+// bindings go first: they keep workspaces mounted, and their templates create them. Forks are next, because the purge of
+// their parent, retained or not, waits for theirs.
 func (c *Users) deleteAll(ctx context.Context, owned Objects) error {
 	var errs []error
 	for i := range owned.Bindings {
 		errs = append(errs, NewMountBindings(c.api).Delete(ctx, &owned.Bindings[i]))
 	}
 	for i := range owned.Workspaces {
-		errs = append(errs, NewWorkspaces(c.api).Delete(ctx, &owned.Workspaces[i]))
+		errs = append(errs, NewWorkspaces(c.api).purge(ctx, &owned.Workspaces[i]))
 	}
 	for i := range owned.Snapshots {
 		errs = append(errs, NewSnapshots(c.api).Delete(ctx, &owned.Snapshots[i]))

@@ -19,11 +19,13 @@ const workspacesResource = "workspaces"
 // ErrWorkspace means that a reset or a discard was refused.
 var ErrWorkspace = errors.New("is a workspace, whose changes last until the Workspace is deleted")
 
+// ErrTemporary means that a workspace was not deleted, because its files were to be retained.
+var ErrTemporary = errors.New("is temporary, so its files cannot be retained")
+
 // Workspaces manages writable copies that outlive their Pods. Its permissions and errors are those of [MountBindings].
 //
 // To create or continue one, give its mount a [v1alpha1.WorkspaceTemplate], and call [MountBindings.Apply]. To take a
-// snapshot of one or of a checkpoint, set [v1alpha1.MountSnapshotSpec.Workspace]. To fork a checkpoint, see
-// [Snapshots.ForFork].
+// snapshot of one or of a checkpoint, set [v1alpha1.MountSnapshotSpec.Workspace].
 type Workspaces struct {
 	// Progress, unless nil, is called with each version during a wait. A long save or restore has Status.TotalBytes.
 	Progress func(*v1alpha1.Workspace)
@@ -133,13 +135,31 @@ func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v
 }
 
 // Delete deletes a workspace and purges its files, as soon as no Pod has it. That cannot be undone. It does not wait.
+// While the workspace has forks, the error is a [*MountError] with [v1alpha1.ReasonCheckpointPinned] that names them.
 func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace) error {
+	current, err := c.Get(ctx, w.Namespace, w.Name)
+	if err != nil {
+		return ignoreNotFound(err)
+	}
+	if current.UID == w.UID {
+		if err := c.checkNoForks(ctx, w.Namespace, w.Name, current.Status.Forks); err != nil {
+			return err
+		}
+	}
+	return c.purge(ctx, w)
+}
+
+// purge is Delete without the refusal. The purge of a parent then waits for those of its forks.
+func (c *Workspaces) purge(ctx context.Context, w *v1alpha1.Workspace) error {
 	return storedObject{w, c.api, workspacesResource}.deleteAndPurge(ctx)
 }
 
-// DeleteAndRetain is [Workspaces.Delete], but the files are retained for some days, as after kubectl delete. See
-// [Retained].
+// DeleteAndRetain deletes a workspace, but its files are retained for some days, as after kubectl delete. See [Retained].
+// Its forks are not affected. For a fork or another temporary workspace, the error wraps [ErrTemporary].
 func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace) error {
+	if w.Spec.IsTemporary() {
+		return fmt.Errorf("the workspace %s %w", w.Name, ErrTemporary)
+	}
 	return storedObject{w, c.api, workspacesResource}.deleteAndRetain(ctx)
 }
 

@@ -126,15 +126,15 @@ func (b *binder) prepare(ctx context.Context, m v1alpha1.Mount, stored any) (*v1
 	if err != nil {
 		return nil, err
 	}
-	fork, _ := stored.(*v1alpha1.MountSnapshot)
+	snapshot, _ := stored.(*v1alpha1.MountSnapshot)
 	workspace, _ := stored.(*v1alpha1.Workspace)
 	entry := m.Grant()
 	switch {
 	case workspace != nil:
 		entry = m.Resume(workspace)
 		policies = withFirst(policies, workspace.Spec.Policy)
-	case fork != nil:
-		entry = m.FromSnapshot(fork)
+	case snapshot != nil:
+		entry = m.FromSnapshot(snapshot)
 	case m.Snapshot != nil, m.Workspace != nil:
 		return client.NewBinding(b.ref, policies[0].access, m), nil
 	}
@@ -143,15 +143,15 @@ func (b *binder) prepare(ctx context.Context, m v1alpha1.Mount, stored any) (*v1
 }
 
 // checkPod returns an error if the Pod cannot get a new mount.
-func (b *binder) checkPod(ctx context.Context) error {
-	if terminalState(b.pod) != "" {
+func (o *operation) checkPod(ctx context.Context) error {
+	if terminalState(o.pod) != "" {
 		return client.ErrPodTerminating
 	}
-	if b.pod.Labels[b.names.Label] == "" {
-		err := fmt.Errorf("the Pod %s cannot receive mounts: it lacks the label %s", b.ref.Name, b.names.Label)
+	if o.pod.Labels[o.names.Label] == "" {
+		err := fmt.Errorf("the Pod %s cannot receive mounts: it lacks the label %s", o.ref.Name, o.names.Label)
 		return cmdline.WithHint(err, "use a Pod that is prepared as in docs/first-mount.yaml")
 	}
-	return b.checkNamespaceServed(ctx, b.ref.Namespace)
+	return o.checkNamespaceServed(ctx, o.ref.Namespace)
 }
 
 // apply writes the binding from prepare. It updates the target's current binding, if possible.

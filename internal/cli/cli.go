@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/internal/cli/storecmd"
@@ -113,7 +114,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(),
 		newCheckpoints(), newLs(), newCat(),
 		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
-		newRewind(), newFork(), newDropHistory(),
+		newRewind(), newPin(), newUnpin(), newFork(), newPromote(), newDropHistory(),
 		newWorkspaces(), newDeleteUser(),
 		newExplain(), newVerify(), storecmd.Command(openBucket),
 		newSecretCommand(), newShare(), newRelayCommand(),
@@ -178,6 +179,28 @@ func checkDuration(cmd *cobra.Command, flag string, least, most time.Duration) {
 		}
 		return nil
 	})
+}
+
+// wholeSeconds rounds up the value of a flag that checkDuration has limited to math.MaxInt32 seconds.
+func wholeSeconds(d time.Duration) int32 { return int32(math.Ceil(d.Seconds())) }
+
+// quantityFlag is a flag with a number of bytes in a range.
+type quantityFlag struct {
+	least, most string
+	value       *resource.Quantity // nil without the flag
+}
+
+func (f *quantityFlag) Type() string { return "size" }
+
+func (f *quantityFlag) String() string { return optionalSize(f.value) }
+
+func (f *quantityFlag) Set(text string) error {
+	size, err := resource.ParseQuantity(text)
+	if err != nil || size.Cmp(resource.MustParse(f.least)) < 0 || size.Cmp(resource.MustParse(f.most)) > 0 {
+		return fmt.Errorf("must be from %s to %s, such as 500Mi or 1.5Gi", f.least, f.most)
+	}
+	f.value = resource.NewQuantity(size.Value(), resource.BinarySI) // the API takes no exponent
+	return nil
 }
 
 // checkNamespace rejects an invalid name, for which the API server would return an empty list rather than an error.

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
-	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
@@ -186,20 +185,10 @@ func copyOnWriteTargets(s podSummary) []string {
 	return names
 }
 
-// copyOnWriteEntry returns the Pod's entry for target, if that has the mode cow.
-func (s *session) copyOnWriteEntry(p *corev1.Pod, target string) (grant.Mount, error) {
-	m := entryAt(p, s.names, target)
-	if !isCopyOnWrite(m) {
-		return m, cmdline.WithHint(fmt.Errorf(`%s is not granted with the mode "cow"`, target),
-			"`node-mounts status "+s.podArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name})+"` shows the mounts and their modes")
-	}
-	return m, nil
-}
-
 // noteKept tells the user that the copy of an entry, if it has one, outlives its mount.
 func (o *operation) noteKept(m grant.Mount) {
 	if m.Workspace != "" && !o.wait {
-		fmt.Fprintf(o.errOut, "%s: its final save follows: `node-mounts save %s` waits for it\n", m.Target, o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: refName(m.Workspace)}))
+		fmt.Fprintf(o.errOut, "%s: its final save follows: `node-mounts save %s` waits for it\n", m.Target, o.workspaceArgs(refName(m.Workspace)))
 	} else if m.Workspace == "" && isCopyOnWrite(m) {
 		fmt.Fprintf(o.errOut, "%s: its changes are kept: the same grant brings them back, and `node-mounts discard %s %[1]s` deletes them\n", m.Target, o.podArgs(o.ref))
 	}

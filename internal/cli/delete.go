@@ -27,9 +27,10 @@ func newDelete() *cobra.Command {
 		Use:   "delete (workspace | snapshot) NAME",
 		Short: "Delete a workspace or a snapshot, and purge its files at once",
 		Long: `delete deletes a Workspace or a MountSnapshot, and purges its files, which cannot be undone.
-With --retain, the files are retained for some days instead, as after kubectl delete.
+With --retain, the files are retained for some days instead, as after kubectl delete. That is
+refused for a temporary workspace, and a purge is refused while the workspace has forks.
 
-A workspace that a Pod has is deleted once it is unmounted. Forks of a snapshot stay mounted.`,
+A workspace that a Pod has is deleted once it is unmounted. Copies of a snapshot stay mounted.`,
 		Example: `  node-mounts delete workspace ada
   node-mounts delete snapshot deps-installed --retain`,
 		Args:      cmdline.ArgsBetween(2, 2, "workspace or snapshot, and a NAME"),

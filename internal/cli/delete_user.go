@@ -33,7 +33,7 @@ func newDeleteUser() *cobra.Command {
 	var o deleteUserOptions
 	cmd := &cobra.Command{
 		Use:   "delete-user NAME",
-		Short: "Delete a user's mounts, workspaces, snapshots, retained data and Secrets",
+		Short: "Delete a user's mounts, forks, workspaces, snapshots, retained data and Secrets",
 		Long: `delete-user deletes the MountBindings, Workspaces and MountSnapshots of a user, and purges their
 files and the user's retained data, which cannot be undone. It also deletes the mountable Secrets
 that a MountPolicy names with $(user). It prints those objects first, and then what remains. It
@@ -180,7 +180,7 @@ func (o *deleteUserOptions) describeRemains(all client.Objects) []string {
 	remains := []string{
 		"their home folder, and their files in shared folders, volumes and buckets",
 		"backups of the store, and what nodes have cached",
-		"the writable copies in Pods that still run, including other users' forks of their snapshots",
+		"the writable copies in Pods that still run, including other users' copies of their snapshots",
 	}
 	if !o.allNamespaces {
 		remains = append(remains, "what they have in other namespaces, and in deleted ones: pass -A")
@@ -201,7 +201,7 @@ func (o *deleteUserOptions) describeRemains(all client.Objects) []string {
 		switch {
 		case isOwned && nodeMayBeLost:
 			remains = append(remains, fmt.Sprintf("a lost node's copy of the workspace %s/%s, until that node returns", w.Namespace, w.Name))
-		case !isOwned && isForkOf(w, owned):
+		case !isOwned && startsFromSnapshot(w, owned):
 			remains = append(remains, fmt.Sprintf("another user's workspace %s/%s, which has the files of one of their snapshots", w.Namespace, w.Name))
 		}
 	}
@@ -213,8 +213,8 @@ func (o *deleteUserOptions) describeRemains(all client.Objects) []string {
 	return remains
 }
 
-// isForkOf reports whether a workspace has started from one of the snapshots, or from one that is retained.
-func isForkOf(w *v1alpha1.Workspace, owned client.Objects) bool {
+// startsFromSnapshot reports whether a workspace has started from one of the snapshots, or from one that is retained.
+func startsFromSnapshot(w *v1alpha1.Workspace, owned client.Objects) bool {
 	base, err := grant.ParseObjectRef(w.Status.Snapshot.Ref)
 	if err != nil {
 		return false

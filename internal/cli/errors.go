@@ -45,6 +45,8 @@ func hintOf(err error, command string) string {
 		return v1alpha1.Explain(failure.Reason).Remedy
 	case errors.Is(err, client.ErrNoController):
 		return "without it, `node-mounts status` and `node-mounts revoke --force` still work"
+	case errors.Is(err, client.ErrTemporary):
+		return "to keep the files, take a snapshot or promote the fork; then delete it without --retain"
 	case errors.Is(err, client.ErrWorkspace):
 		return "`node-mounts revoke` without --discard unmounts it, and `node-mounts delete workspace` then deletes its files"
 	case errors.As(err, &refusal) && refusal.Code == grant.CodeSecretRefused:

@@ -19,21 +19,21 @@ import (
 func newCat() *cobra.Command {
 	var o readOptions
 	cmd := &cobra.Command{
-		Use:   "cat PATH (--workspace NAME | --snapshot NAME)",
+		Use:   "cat " + sourceUsage + " PATH",
 		Short: "Print a file of a workspace or a snapshot",
 		Long: `cat prints a regular file as a mount would show it, also one of a Git base. PATH is relative to
 the mount, and no symlink in it is followed. On a terminal, control characters are escaped.`,
 		Example: `  node-mounts cat README.md --workspace ada
   node-mounts cat src/main.py --workspace ada --checkpoint 12 >main.py`,
-		Args: o.storedArgs(cmdline.ArgsBetween(1, 1, "a PATH")),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.readStored(cmd, func(ctx context.Context, op *operation, e client.Export) error {
-				file := download(func(w io.Writer) error { return e.File(ctx, w, args[0]) })
+			path := args[o.sourceArgs()]
+			return o.read(cmd, args, func(ctx context.Context, op *operation, e client.Export) error {
+				file := download(func(w io.Writer) error { return e.File(ctx, w, path) })
 				return file.print(op.out)
 			})
 		},
 	}
-	o.addSourceFlags(cmd)
+	o.addSource(cmd, 1, 1)
 	return cmd
 }
 
@@ -46,8 +46,8 @@ type diffOptions struct {
 func newDiff() *cobra.Command {
 	var o diffOptions
 	cmd := &cobra.Command{
-		Use:   "diff",
-		Short: "List the changes in a workspace, a snapshot or a writable copy, or print them as a patch",
+		Use:   "diff " + sourceUsage,
+		Short: "List the changes in a workspace or a snapshot, or print them as a patch",
 		Long: `diff lists the paths that were added (A), modified (M), deleted (D) or renamed (R), and the
 directories with changes that you could not read in the mount (!). A directory ends with a
 slash. Names with special characters are quoted. It leaves out .git, and new files that the
@@ -72,14 +72,7 @@ func (o *diffOptions) run(cmd *cobra.Command, args []string) error {
 	if o.patch {
 		action = o.printPatch
 	}
-	if o.namesStored() {
-		return o.readStored(cmd, action)
-	}
-	use := withBase
-	if o.ignored && !o.patch {
-		use = withoutBase
-	}
-	return o.readCopy(cmd, args[0], args[1], use, action)
+	return o.read(cmd, args, action)
 }
 
 func (o *diffOptions) printChanges(ctx context.Context, op *operation, e client.Export) error {
@@ -132,8 +125,8 @@ type exportOptions struct {
 func newExport() *cobra.Command {
 	var o exportOptions
 	cmd := &cobra.Command{
-		Use:   "export",
-		Short: "Download the changes in a workspace, a snapshot or a writable copy",
+		Use:   "export " + sourceUsage,
+		Short: "Download the changes in a workspace or a snapshot",
 		Long: `export writes the added and modified files as a tar that is safe to unpack into an empty
 directory. Its member .node-mounts-changes.jsonl lists deletions, renamed directories and
 omissions. Nothing is written unless the transfer is complete.`,
@@ -156,10 +149,8 @@ func (o *exportOptions) run(cmd *cobra.Command, args []string) error {
 		return cmdline.Usage(errors.New("--path writes a whole file, and takes no --since"), "")
 	case o.file == "-" && stdoutIsTerminal():
 		return cmdline.Usage(errors.New("the sandbox's files could control your terminal"), "pass -o FILE, or use a pipe")
-	case o.namesStored():
-		return o.readStored(cmd, o.export)
 	}
-	return o.readCopy(cmd, args[0], args[1], withoutBase, o.export)
+	return o.read(cmd, args, o.export)
 }
 
 func (o *exportOptions) export(ctx context.Context, op *operation, e client.Export) error {

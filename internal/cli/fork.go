@@ -5,99 +5,148 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"time"
 
 	"github.com/spf13/cobra"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// forkOptions holds the flags of the fork command, which are a part of those of grant.
-type forkOptions struct{ grantOptions }
+// forkOptions holds the flags of the fork command.
+type forkOptions struct {
+	operationFlags
+	checkpoint   int64
+	name, target string
+	size         quantityFlag
+	keep         historyFlags
+	idleTTL      time.Duration
+}
 
 func newFork() *cobra.Command {
-	var o forkOptions
-	o.wait = true
+	o := forkOptions{size: quantityFlag{least: "16Mi", most: "4Ti"}}
 	cmd := &cobra.Command{
-		Use:   "fork WORKSPACE CHECKPOINT POD",
-		Short: "Mount a writable copy of a workspace's checkpoint into a running Pod",
-		Long: `fork gives a Pod a private, writable copy of a checkpoint that "node-mounts checkpoints" lists,
-and waits until it is mounted. The workspace is not affected, and need not be mounted. The copy
-lasts until you discard it or the Pod ends.
+		Use:   "fork WORKSPACE POD",
+		Short: "Mount a temporary workspace that starts from another one",
+		Long: `fork saves your workspace, mounts a fork of that checkpoint into a running Pod, and prints the
+fork's name. The workspace is not affected, and need not be mounted.
 
-All forks of one checkpoint share a MountSnapshot, which is purged some minutes after the last
---timeout. To fork a snapshot of your own, use grant --snapshot.`,
-		Example: `  node-mounts fork ada 12 other-sandbox
-  node-mounts fork ada 12 sandbox --target before`,
-		Args: cmdline.ArgsBetween(3, 3, "a WORKSPACE, the number of a CHECKPOINT, and a POD"),
-		RunE: o.run,
+A fork is a temporary workspace: it is saved, outlives its Pod, and can be rewound, read and
+forked. "node-mounts promote" keeps its files. Otherwise they are purged when you delete it, or
+once it has been unused for --idle-ttl.`,
+		Example: `  node-mounts fork ada other-sandbox
+  node-mounts fork ada sandbox --checkpoint 12 --name before --target before`,
+		Args: cmdline.ArgsBetween(2, 2, "a WORKSPACE and a POD"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.operate(cmd.Context(), cmd, args[1], func(ctx context.Context, op *operation) error {
+				return op.change(ctx, args[0], func(ctx context.Context, c workspaceChange) error {
+					return o.run(ctx, c, o.keep.history(cmd))
+				})
+			})
+		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.entry.Target, "target", "", "name of the directory in the Pod (default: the workspace's last one)")
-	f.StringVar(&o.size, "size", "", "disk space for the changes, such as 1.5Gi (default: the workspace's size)")
-	addPolicyFlag(cmd, &o.policy)
-	o.clusterFlags.addFlags(cmd)
-	o.format.AddFlag(cmd, printer.Table, printer.Wide, printer.JSON, printer.YAML)
-	o.addTimeoutFlag(cmd, defaultPullWait)
+	addCheckpointNumberFlag(cmd, &o.checkpoint, "checkpoint", "`number` of the checkpoint to start from (default: the present state)")
+	f.StringVar(&o.name, "name", "", "name of the fork's new Workspace (default: a generated one)")
+	cmdline.CheckFlag(cmd, "name", func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
+	f.StringVar(&o.target, "target", "", "name of the directory in the Pod (default: the workspace's last one)")
+	f.Var(&o.size, "size", "disk space for the fork's own changes, such as 1.5Gi (default: the workspace's size)")
+	f.DurationVar(&o.idleTTL, "idle-ttl", 0, "purge the fork once it has been unused for so long (default: 24h)")
+	checkDuration(cmd, "idle-ttl", time.Second, math.MaxInt32*time.Second)
+	o.keep.addFlags(cmd)
+	o.addWorkspaceChangeFlags(cmd)
 	return cmd
 }
 
-func (o *forkOptions) run(cmd *cobra.Command, args []string) error {
-	number, err := parseCheckpointNumber(args[1])
+func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alpha1.History) error {
+	target, err := o.freeTarget(ctx, c)
 	if err != nil {
 		return err
 	}
-	return o.operate(cmd.Context(), cmd, args[2], func(ctx context.Context, op *operation) error {
-		w, err := op.workspaces().Require(ctx, op.ref.Namespace, args[0])
-		if err != nil {
-			return err
-		}
-		m, err := o.mountOf(cmd, w)
-		if err != nil {
-			return err
-		}
-		b, err := op.newBinder(ctx, o.policy)
-		if err != nil {
-			return err
-		}
-		snapshot, err := o.takeSnapshot(ctx, b, w, number)
-		if err != nil {
-			return err
-		}
-		m.Snapshot.Name = snapshot.Name
-		// Unlike grant, this replaces nothing: the default target is likely to have the workspace itself.
-		if old := op.entryAt(m.Target); old.Target != "" && !isSameCopy(old, m) {
-			return &client.MountError{Target: m.Target, Reason: v1alpha1.ReasonTargetTaken, Message: "the Pod has another mount there"}
-		}
-		binding, err := o.binding(ctx, b, m)
-		if err != nil {
-			return err
-		}
-		return o.write(ctx, b, binding)
-	})
-}
-
-// mountOf returns the fork in the flags. The name of its snapshot is a placeholder.
-func (o *forkOptions) mountOf(cmd *cobra.Command, w *v1alpha1.Workspace) (v1alpha1.Mount, error) {
-	o.entry.Snapshot = w.Name
-	o.entry.Target = cmp.Or(o.entry.Target, w.Status.Target)
-	if o.entry.Target == "" {
-		return v1alpha1.Mount{}, cmdline.Usage(errors.New("--target is missing, and the workspace has no last one"), "")
-	}
-	return o.checkedMount(cmd)
-}
-
-func (o *forkOptions) takeSnapshot(ctx context.Context, b *binder, w *v1alpha1.Workspace, number int64) (*v1alpha1.MountSnapshot, error) {
-	if err := b.checkPod(ctx); err != nil {
-		return nil, err
-	}
-	access, err := b.readAccess(ctx, "", w.Name, o.policy)
+	of, err := c.checkpointOrSave(ctx, o.checkpoint)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	progress := newProgressBar(b.errOut, "checkpoint", fmt.Sprint(number))
-	defer progress.clear()
-	return b.snapshots().ForFork(ctx, client.Checkpoint{Namespace: w.Namespace, Workspace: w.Name, Number: number}, access, progress.showBytes)
+	c.progress.clear()
+	options := client.ForkOptions{Name: o.name, Target: target, Size: o.size.value, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
+	stopProgress := c.printProgress(ctx)
+	fork, err := c.requests.Fork(ctx, of, c.ref, options, c.caller)
+	stopProgress()
+	if apierrors.IsAlreadyExists(err) {
+		return cmdline.WithHint(err, "choose another --name, or continue that workspace with `node-mounts grant --workspace`")
+	}
+	if err != nil {
+		return err
+	}
+	name := fork.Workspace.Name
+	fork.Workspace.ManagedFields = nil
+	return c.printFor(name, fork.Workspace, fmt.Sprintf("forked from checkpoint %d of %s, and mounted at %s\nTo keep its files:\n  %s promote %s",
+		of.Number, c.name, target, programName, c.workspaceArgs(name)))
+}
+
+// freeTarget returns the fork's target, unless the Pod cannot get a mount there. Unlike grant, fork replaces no mount,
+// because the one at the default target is likely to be the workspace itself.
+func (o *forkOptions) freeTarget(ctx context.Context, c workspaceChange) (string, error) {
+	w, err := c.requests.Require(ctx, c.namespace, c.name)
+	if err != nil {
+		return "", err
+	}
+	target := cmp.Or(o.target, w.Status.Target)
+	if target == "" {
+		return "", cmdline.Usage(errors.New("--target is missing, and the workspace has no last one"), "")
+	}
+	if c.entryAt(target).Target != "" {
+		taken := &client.MountError{Target: target, Reason: v1alpha1.ReasonTargetTaken, Message: "the Pod has another mount there"}
+		return "", cmdline.WithHint(taken, "pass another --target, or choose another Pod")
+	}
+	return target, c.checkPod(ctx)
+}
+
+func newPromote() *cobra.Command {
+	var f operationFlags
+	var number int64
+	var into string
+	cmd := &cobra.Command{
+		Use:   "promote FORK",
+		Short: "Give a workspace the files of one of its forks",
+		Long: `promote saves a fork, and makes its content a new checkpoint of the workspace that it was forked
+from. That replaces the workspace's files, and merges none. They are saved first, and promote
+prints the rewind that brings them back. The fork stays until you delete it.
+
+A promotion is a rewind, so no process may use the workspace meanwhile: see "node-mounts rewind".`,
+		Example: `  node-mounts promote ada-fork-x7k2p
+  node-mounts promote fork-of-a-fork --into ada`,
+		Args: cmdline.ArgsBetween(1, 1, "a FORK"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error { return c.promote(ctx, number, into) })
+		},
+	}
+	addCheckpointNumberFlag(cmd, &number, "checkpoint", "`number` of one of the fork's checkpoints (default: its present state)")
+	cmd.Flags().StringVar(&into, "into", "", "`name` of the fork's parent, or of another fork of the same checkpoint (default: the workspace that was forked)")
+	f.addWorkspaceChangeFlags(cmd)
+	return cmd
+}
+
+func (c workspaceChange) promote(ctx context.Context, number int64, into string) error {
+	fork, err := c.requests.Require(ctx, c.namespace, c.name)
+	if err != nil {
+		return err
+	}
+	if fork.Spec.Fork == nil {
+		return cmdline.WithHint(fmt.Errorf("the workspace %s is not a fork", c.name), "`node-mounts workspaces` lists the forks with their parents")
+	}
+	into = cmp.Or(into, fork.Spec.Fork.Workspace)
+	of, err := c.checkpointOrSave(ctx, number)
+	if err != nil {
+		return err
+	}
+	promoted, err := c.requests.Promote(ctx, of, into, c.caller)
+	if err != nil {
+		return c.explainUnknownResult(err, into, "rewind")
+	}
+	return c.printRewound(promoted, "promoted", c.name)
 }

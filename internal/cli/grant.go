@@ -35,6 +35,7 @@ type grantOptions struct {
 	policy                 string
 	takeover, acceptDamage string
 	noExec, replace, reset bool
+	temporary              bool
 	keep                   historyFlags
 	idleTTL                time.Duration
 }
@@ -56,14 +57,15 @@ With --wait it waits until the mount is ready, or reports why it failed.
 wait for a holder Pod to start on the node; for an image, --timeout defaults to 10m.
 
 With --mode cow the Pod gets a private, writable copy of a repository, an image or a
-shared folder, or with --kind empty a scratch directory. --snapshot starts from a snapshot.
+shared folder, or with --kind empty a scratch directory. --snapshot mounts a copy of a snapshot.
 The changes last until you discard them or the Pod ends. Granting the same base again brings
 them back, and another base is another copy.
 
 With --workspace the changes outlive the Pod. A grant with a repository, an image, a snapshot,
 --kind empty or --size creates the workspace. Later ones need only its name, and grow it with
 a larger --size. Until its first mount, a grant with another base corrects it. While another
-Pod has it, the mount waits. --timeout defaults to 10m.
+Pod has it, the mount waits. --timeout defaults to 10m. Only a workspace has diffs, snapshots
+and forks. For work that you need not keep, add --temporary.
 
 Your own git and credentials resolve a branch or tag in --revision. A copy starts on that
 branch, and keeps its commit until you pass --reset.`,
@@ -75,6 +77,7 @@ branch, and keeps its commit until you pass --reset.`,
   node-mounts grant sandbox --kind git --source https://github.com/acme/app --revision main --mode cow --target app
   node-mounts grant sandbox --snapshot deps-installed --target app
   node-mounts grant sandbox --workspace ada --size 10Gi --target work --wait
+  node-mounts grant sandbox --workspace trial --temporary --snapshot deps-installed --target app
   node-mounts grant sandbox --kind empty --size 1.5Gi --target scratch`,
 		Args: cmdline.ArgsBetween(1, 1, "a POD"),
 		RunE: g.run,
@@ -105,7 +108,8 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f.StringVar(&g.size, "size", "", "disk space for the changes, such as 1.5Gi, with --mode cow (default: the current size, the snapshot's, or "+grant.FormatSize(grant.DefaultSize)+" if the policy allows that)")
 	f.StringVar(&m.Snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from, in place of --kind and --source")
 	f.StringVar(&m.Workspace, "workspace", "", "name of a Workspace to continue or create, which keeps the changes beyond the Pod")
-	f.DurationVar(&g.idleTTL, "idle-ttl", 0, "delete the workspace once it has been unused for so long, such as 720h, and retain its files (default: as it is)")
+	f.BoolVar(&g.temporary, "temporary", false, "create or continue a workspace whose files are purged when it is deleted, or after a day without use")
+	f.DurationVar(&g.idleTTL, "idle-ttl", 0, "delete the workspace once it has been unused for so long, such as 720h, and retain its files unless it is temporary (default: as it is)")
 	checkDuration(cmd, "idle-ttl", time.Second, math.MaxInt32*time.Second)
 	f.StringVar(&g.takeover, "takeover", "", "the status.writer of a workspace whose node is lost: continue from the last save, without the later changes")
 	f.StringVar(&g.acceptDamage, "accept-damage", "", "the value, such as damaged-3, that a workspace's condition Damaged names: continue without the damaged files")
@@ -179,8 +183,8 @@ func (g *grantOptions) binding(ctx context.Context, b *binder, m v1alpha1.Mount)
 	if current := b.ownAt(m.Target); current != nil {
 		old = current.Spec.Mounts[0]
 	}
-	becomesFork := m.Snapshot != nil && old.Snapshot == nil // which has the size of its snapshot
-	keepsSize := g.size == "" && !becomesFork
+	startsFromSnapshot := m.Snapshot != nil && old.Snapshot == nil // which decides the size
+	keepsSize := g.size == "" && !startsFromSnapshot
 	if keepsSize && old.CopyOnWrite != nil && isCopyOnWrite(m.Grant()) {
 		m.CopyOnWrite = old.CopyOnWrite
 	}
@@ -194,14 +198,14 @@ func (g *grantOptions) binding(ctx context.Context, b *binder, m v1alpha1.Mount)
 	if m.Git != nil && m.Git.Commit != g.entry.Revision && g.entry.Workspace == "" {
 		fmt.Fprintf(b.errOut, "%s: using the commit %s of %s\n", m.Target, m.Git.Commit, g.entry.Revision)
 	}
-	fork, err := b.snapshotOf(ctx, m, old)
+	snapshot, err := b.snapshotOf(ctx, m, old)
 	if err != nil {
 		return nil, err
 	}
-	return b.prepare(ctx, m, fork)
+	return b.prepare(ctx, m, snapshot)
 }
 
-// snapshotOf waits for the snapshot that m starts from. It returns nil if m is no fork, or if the Pod has that fork
+// snapshotOf waits for the snapshot that m starts from. It returns nil if m names none, or if the Pod has that copy
 // already, which outlives its snapshot. old is the target's current mount.
 func (b *binder) snapshotOf(ctx context.Context, m, old v1alpha1.Mount) (*v1alpha1.MountSnapshot, error) {
 	if m.Snapshot == nil {
@@ -216,8 +220,8 @@ func (b *binder) snapshotOf(ctx context.Context, m, old v1alpha1.Mount) (*v1alph
 	progress.clear()
 	failure, failed := errors.AsType[*client.MountError](err)
 	isDeleted := failed && failure.Reason == v1alpha1.ReasonSnapshotNotFound
-	hasUnmountedFork := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotID != "" })
-	if isDeleted && hasUnmountedFork {
+	hasUnmountedCopy := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotID != "" })
+	if isDeleted && hasUnmountedCopy {
 		return nil, nil
 	}
 	return snapshot, b.explainSnapshotError(name, err)
@@ -316,7 +320,7 @@ func (g *grantOptions) mount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 	return v1alpha1.MountOf(m), err
 }
 
-// parseFlags returns the flags as an entry. A fork has the kind empty, because its base is unknown.
+// parseFlags returns the flags as an entry. A copy of a snapshot has the kind empty, because its base is unknown.
 func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
 	m := g.entry
 	m.Kind = g.kind
@@ -324,7 +328,7 @@ func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
 	if m.Snapshot != "" {
 		namesBase := m.Source+m.Revision+m.Branch != "" || m.Depth != 0
 		if cmd.Flags().Changed("kind") || namesBase {
-			return m, errors.New("--snapshot cannot be combined with --kind, --source, --revision, --branch or --depth: a fork has its snapshot's")
+			return m, errors.New("--snapshot cannot be combined with --kind, --source, --revision, --branch or --depth: the snapshot determines them")
 		}
 		m.Kind = grant.KindEmpty
 	}
@@ -380,11 +384,13 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 	case m.Workspace == "" && g.acceptDamage != "":
 		return "--accept-damage requires --workspace"
 	case m.Workspace == "" && g.keep.history(cmd) != v1alpha1.History{}:
-		return "--keep-last, --keep-hourly and --keep-daily require --workspace"
+		return "--keep-last, --keep-hourly, --keep-daily and --history-budget require --workspace"
+	case m.Workspace == "" && g.temporary:
+		return "--temporary requires --workspace, with a name for it"
 	case m.Workspace == "" && g.idleTTL != 0:
 		return "--idle-ttl requires --workspace"
 	case m.Workspace != "" && !canBeWorkspace:
-		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `node-mounts delete workspace` deletes its files"
+		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `node-mounts rewind` returns it to a checkpoint"
 	case needsCopy && !isCopyOnWrite(m):
 		return "--size, --reset and --snapshot require --mode cow"
 	case kind.ReadOnly && kind.CopyOnWrite && m.Mode == grant.ReadWrite:

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -19,6 +20,9 @@ import (
 
 // maxNoteBytes is the API's limit on a Workspace's spec.saveNote.
 const maxNoteBytes = 200
+
+// recentDrop is for how long save warns of a dropped checkpoint. Most are dropped between two calls, by the node.
+const recentDrop = 24 * time.Hour
 
 // workspaceChange is one run of a command that requests something of a workspace, and waits.
 type workspaceChange struct {
@@ -36,40 +40,76 @@ func (f *operationFlags) addWorkspaceChangeFlags(cmd *cobra.Command) {
 	f.addTimeoutFlag(cmd, defaultSnapshotWait)
 }
 
-// changeWorkspace calls do within --timeout, and then warns of the workspace's problems.
+// changeWorkspace is change for a command that has no Pod.
 func (f *operationFlags) changeWorkspace(cmd *cobra.Command, name string, do func(context.Context, workspaceChange) error) error {
-	return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error {
-		caller, err := client.WhoAmI(ctx, o.client.AuthenticationV1())
-		if err != nil {
-			return err
+	return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error { return o.change(ctx, name, do) })
+}
+
+// change calls do, and then warns of the workspace's problems.
+func (o *operation) change(ctx context.Context, name string, do func(context.Context, workspaceChange) error) error {
+	caller, err := client.WhoAmI(ctx, o.client.AuthenticationV1())
+	if err != nil {
+		return err
+	}
+	c := workspaceChange{operation: o, name: name, caller: caller, requests: o.workspaces(), progress: newProgressBar(o.errOut, "workspace", name)}
+	c.requests.Progress = func(w *v1alpha1.Workspace) {
+		if w.Status.TotalBytes > 0 {
+			c.progress.showBytes(w.Status.WrittenBytes, w.Status.TotalBytes)
 		}
-		c := workspaceChange{operation: o, name: name, caller: caller, requests: o.workspaces(), progress: newProgressBar(o.errOut, "workspace", name)}
-		c.requests.Progress = func(w *v1alpha1.Workspace) {
-			if w.Status.TotalBytes > 0 {
-				c.progress.showBytes(w.Status.WrittenBytes, w.Status.TotalBytes)
-			}
-		}
-		if err := do(ctx, c); err != nil {
-			c.progress.clear()
-			return err
-		}
+	}
+	err = do(ctx, c)
+	c.progress.clear()
+	if err == nil {
 		o.warnOfLoss(ctx, name)
-		return nil
-	})
+	}
+	return err
 }
 
 // print prints the document with -o json or yaml, and otherwise the text.
 func (c workspaceChange) print(document any, text string) error {
+	return c.printFor(c.name, document, text)
+}
+
+// printFor is print for a result that concerns another workspace.
+func (c workspaceChange) printFor(name string, document any, text string) error {
 	c.progress.clear()
 	if c.format.IsStructured() {
 		return printer.WriteDocument(c.out, c.format, document)
 	}
-	_, err := fmt.Fprintf(c.out, "workspace/%s %s\n", c.name, text)
+	_, err := fmt.Fprintf(c.out, "workspace/%s %s\n", name, text)
 	return err
 }
 
 func (c workspaceChange) checkpoint(number int64) client.Checkpoint {
 	return client.Checkpoint{Namespace: c.namespace, Workspace: c.name, Number: number}
+}
+
+// checkpointOrSave returns the checkpoint with this number, or for 0 saves the present state.
+func (c workspaceChange) checkpointOrSave(ctx context.Context, number int64) (client.Checkpoint, error) {
+	if number != 0 {
+		return c.checkpoint(number), nil
+	}
+	saved, err := c.requests.Save(ctx, c.namespace, c.name, "", c.caller)
+	if err == nil && saved.Number == 0 {
+		missing := &client.MountError{Reason: v1alpha1.ReasonCheckpointNotFound, Message: "the workspace " + c.name + " has no checkpoint yet"}
+		return saved, cmdline.WithHint(missing, "mount it once, because the store lacks its base")
+	}
+	return saved, err
+}
+
+// warnOfDrops reports the checkpoints that a workspace has lost for lack of space, unless the last drop is older than maxAge.
+func (o *operation) warnOfDrops(ctx context.Context, name string, maxAge time.Duration) {
+	w, err := o.workspaces().Get(ctx, o.namespace, name)
+	if err != nil { // the command itself has succeeded
+		return
+	}
+	dropped := w.Status.DroppedCheckpoints
+	if dropped.Count == 0 || time.Since(dropped.LastDroppedAt.Time) > maxAge {
+		return
+	}
+	problem := fmt.Errorf("workspace %s: %s dropped to fit the history's budget, most recently at %s",
+		name, cmdline.Plural(int(dropped.Count), "checkpoint was", "checkpoints were"), dropped.LastDroppedAt.UTC().Format(time.RFC3339))
+	warn(o.errOut, cmdline.WithHint(problem, "`node-mounts pin` keeps a checkpoint, and `node-mounts grant --history-budget` makes room for more"))
 }
 
 func newSave() *cobra.Command {
@@ -79,7 +119,8 @@ func newSave() *cobra.Command {
 		Use:   "save WORKSPACE",
 		Short: "Store a workspace's changes now, and wait",
 		Long: `save returns once everything that was written to a workspace is in the store, and
-prints the number of that checkpoint. If its Pod has ended, it waits for the final save.`,
+prints the number of that checkpoint. If its Pod has ended, it waits for the final save. It warns
+if checkpoints were dropped within the last day because the history exceeded its budget.`,
 		Example: `  node-mounts save ada
   node-mounts save ada --note "tests pass" -o json`,
 		Args: cmdline.ArgsBetween(1, 1, "a WORKSPACE"),
@@ -92,6 +133,8 @@ prints the number of that checkpoint. If its Pod has ended, it waits for the fin
 				if err != nil {
 					return err
 				}
+				c.progress.clear()
+				c.warnOfDrops(ctx, c.name, recentDrop)
 				if saved.Number == 0 {
 					return c.print(saved, "has no checkpoint yet, and nothing to save: its first one needs a mount, because the store lacks its base")
 				}
@@ -154,10 +197,9 @@ After --timeout or an interrupt, it cancels the rewind, and reports whether that
 			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error {
 				rewound, err := c.requests.Rewind(ctx, c.checkpoint(number), c.caller)
 				if err != nil {
-					return c.explainUnknownResult(err, "rewind")
+					return c.explainUnknownResult(err, c.name, "rewind")
 				}
-				undo := fmt.Sprintf("%s rewind %s %d", programName, c.podArgs(client.PodRef{Namespace: c.namespace, Name: c.name}), rewound.Previous.Number)
-				return c.print(rewound, fmt.Sprintf("rewound: checkpoint %d has the content of %d\nTo undo that:\n  %s", rewound.Checkpoint.Number, number, undo))
+				return c.printRewound(rewound, "rewound", fmt.Sprint(number))
 			})
 		},
 	}
@@ -165,12 +207,19 @@ After --timeout or an interrupt, it cancels the rewind, and reports whether that
 	return cmd
 }
 
+// printRewound prints the result of a rewind or a promotion. source names the checkpoint or the fork.
+func (c workspaceChange) printRewound(r client.Rewound, verb, source string) error {
+	name := r.Checkpoint.Workspace
+	undo := fmt.Sprintf("%s rewind %s %d", programName, c.workspaceArgs(name), r.Previous.Number)
+	return c.printFor(name, r, fmt.Sprintf("%s: checkpoint %d has the content of %s\nTo undo that:\n  %s", verb, r.Checkpoint.Number, source, undo))
+}
+
 // explainUnknownResult adds where to find the result of a request, if err does not have it. field is that of the status.
-func (c workspaceChange) explainUnknownResult(err error, field string) error {
+func (c workspaceChange) explainUnknownResult(err error, workspace, field string) error {
 	if !errors.Is(err, client.ErrMayStillHappen) && !errors.Is(err, client.ErrOvertaken) {
 		return err
 	}
-	object := c.kubectlArgs(client.PodRef{Namespace: c.namespace, Name: c.name})
+	object := c.kubectlArgs(client.PodRef{Namespace: c.namespace, Name: workspace})
 	hint := fmt.Sprintf("`kubectl get workspace %s -o yaml` has the result once status.%s.request has reached spec.%[2]s.request", object, field)
 	if errors.Is(err, context.Canceled) { // printError omits whatever wraps an interrupt
 		return errors.Join(context.Canceled, cmdline.WithHint(cmdline.Except(err, context.Canceled), hint))
@@ -186,7 +235,8 @@ func newDropHistory() *cobra.Command {
 		Short: "Remove a workspace's earlier checkpoints, and the deleted files in them, for good",
 		Long: `drop-history saves a workspace, and removes all earlier checkpoints from the store, with the
 data that only they have. That cannot be undone. Use it after you have deleted a file that must
-not be kept, such as a key. It lists what may still have such a file.`,
+not be kept, such as a key. It lists what may still have such a file. It is refused if one of
+those checkpoints is pinned, or has forks.`,
 		Example: `  node-mounts drop-history ada
   node-mounts drop-history ada --before 12`,
 		Args: cmdline.ArgsBetween(1, 1, "a WORKSPACE"),
@@ -194,7 +244,7 @@ not be kept, such as a key. It lists what may still have such a file.`,
 			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error {
 				remains, err := c.dropHistory(ctx, before)
 				if err != nil {
-					return c.explainUnknownResult(err, "dropHistory")
+					return c.explainUnknownResult(err, c.name, "dropHistory")
 				}
 				return c.print(remains, "history dropped\n"+describeRemains(remains))
 			})
@@ -220,19 +270,24 @@ func describeRemains(remains client.Remains) string {
 	for _, writer := range remains.Recovered {
 		lines = append(lines, "the recovered changes of "+writer+", until spec.discard lists that writer")
 	}
-	lines = append(lines, "forks, mounted or not, and workspaces that have started from one of its snapshots",
-		"retained snapshots, and snapshots that were taken of its Pod", "backups of the store")
+	lines = append(lines, "copies and workspaces that have started from one of its snapshots",
+		"retained snapshots, and snapshots of its forks", "backups of the store")
 	return strings.Join(lines, "\n  ")
 }
 
 // historyFlags holds the flags that set a workspace's history.
-type historyFlags struct{ last, hourly, daily int32 }
+type historyFlags struct {
+	last, hourly, daily int32
+	budget              quantityFlag
+}
 
 func (h *historyFlags) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.Int32Var(&h.last, "keep-last", 0, "how many of a workspace's newest checkpoints are kept, from 1 to 200 (default: as before, or 100)")
 	f.Int32Var(&h.hourly, "keep-hourly", 0, "for how many hours with a save one checkpoint is kept, up to 48 (default: as before, or 24)")
 	f.Int32Var(&h.daily, "keep-daily", 0, "for how many days with a save one checkpoint is kept, up to 30 (default: as before, or 7)")
+	h.budget = quantityFlag{least: "1Mi", most: "64Ti"}
+	f.Var(&h.budget, "history-budget", "space in the store for a workspace's older checkpoints, such as 20Gi (default: as before, or four times its size)")
 	checkRange(cmd, "keep-last", 1, 200)
 	checkRange(cmd, "keep-hourly", 0, 48)
 	checkRange(cmd, "keep-daily", 0, 30)
@@ -249,7 +304,7 @@ func checkRange(cmd *cobra.Command, flag string, least, most int) {
 
 // history returns the zero value if none of the flags is passed.
 func (h *historyFlags) history(cmd *cobra.Command) v1alpha1.History {
-	history := v1alpha1.History{KeepLast: h.last}
+	history := v1alpha1.History{KeepLast: h.last, Budget: h.budget.value}
 	if cmd.Flags().Changed("keep-hourly") {
 		history.KeepHourly = &h.hourly
 	}

@@ -48,7 +48,7 @@ func (p *progressBar) show(done, total int64, counts string, last bool) {
 
 // showBytes shows the progress of a snapshot.
 func (p *progressBar) showBytes(written, total int64) {
-	counts := "capturing the changes"
+	counts := "starting"
 	if total > 0 {
 		counts = cmdline.FormatBytes(written) + " of " + cmdline.FormatBytes(total) + " written"
 	}

@@ -5,15 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
+
+// sourceUsage is the syntax of what a command reads.
+const sourceUsage = "(POD TARGET | --workspace NAME | --snapshot NAME)"
 
 // readOptions holds the flags that select what a command reads through the workspace controller.
 type readOptions struct {
@@ -56,8 +59,21 @@ func (o *readOptions) addAccessFlags(cmd *cobra.Command) {
 	o.clusterFlags.addFlags(cmd)
 }
 
-// addSourceFlags adds the flags that select a snapshot, or a checkpoint of a workspace.
-func (o *readOptions) addSourceFlags(cmd *cobra.Command) {
+// addSource adds the flags and the leading arguments that select a snapshot, or a checkpoint of a workspace. The command
+// takes from minPaths to maxPaths further arguments.
+func (o *readOptions) addSource(cmd *cobra.Command, minPaths, maxPaths int) {
+	cmd.Long += `
+
+It reads a snapshot or a workspace that you may mount. With POD and TARGET, it first saves the
+workspace there. With --workspace, it reads what is saved already.`
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if err := o.checkSourceFlags(); err != nil {
+			return err
+		}
+		_, usage, _ := strings.Cut(cmd.Use, " ")
+		return cmdline.ArgsBetween(o.sourceArgs()+minPaths, o.sourceArgs()+maxPaths, usage)(cmd, args)
+	}
+	cmd.ValidArgsFunction = o.completeCopyOnWriteTarget()
 	cmd.Flags().StringVar(&o.spec.SnapshotName, "snapshot", "", "name of a MountSnapshot")
 	cmd.Flags().StringVar(&o.spec.WorkspaceName, "workspace", "", "name of a Workspace")
 	cmd.Flags().Var(&o.checkpoint, "checkpoint", "the workspace's checkpoint to read, or 0 for what it has started from (default: the newest)")
@@ -71,57 +87,48 @@ func (o *readOptions) namesStored() bool {
 	return o.spec.SnapshotName != "" || o.spec.WorkspaceName != ""
 }
 
-// checkCheckpointFlags refuses checkpoints for anything but a workspace.
-func (o *readOptions) checkCheckpointFlags() error {
-	hasCheckpoint := o.checkpoint.selected != nil || o.since.selected != nil
-	if hasCheckpoint && o.spec.WorkspaceName == "" {
+// sourceArgs returns how many of the leading arguments select what is read: none, or POD and TARGET.
+func (o *readOptions) sourceArgs() int {
+	if o.namesStored() {
+		return 0
+	}
+	return 2
+}
+
+func (o *readOptions) checkSourceFlags() error {
+	switch {
+	case o.spec.SnapshotName == "":
+		return nil
+	case o.spec.WorkspaceName != "":
+		return errors.New("pass either --snapshot or --workspace")
+	case o.checkpoint.selected != nil, o.since.selected != nil:
 		return errors.New("only a workspace has checkpoints: pass --workspace")
 	}
 	return nil
 }
 
-// storedArgs adds to the validator of a command that needs either --snapshot or --workspace.
-func (o *readOptions) storedArgs(checkArgs cobra.PositionalArgs) cobra.PositionalArgs {
-	return func(cmd *cobra.Command, args []string) error {
-		hasSnapshot := o.spec.SnapshotName != ""
-		hasWorkspace := o.spec.WorkspaceName != ""
-		if hasSnapshot == hasWorkspace {
-			return errors.New("pass either --snapshot or --workspace")
-		}
-		if err := o.checkCheckpointFlags(); err != nil {
-			return err
-		}
-		return checkArgs(cmd, args)
-	}
-}
-
-// addChangesSource adds the arguments and flags of a command that compares two states, and also reads a mounted copy.
+// addChangesSource is addSource for a command that compares two states.
 func (o *readOptions) addChangesSource(cmd *cobra.Command) {
-	cmd.Use += " (POD TARGET | --snapshot NAME | --workspace NAME)"
+	o.addSource(cmd, 0, 0)
 	cmd.Long += `
 
-It reads a checkpoint of a workspace that you may mount, a snapshot that you may fork, or your
-copy in a Pod, through a snapshot that it deletes afterwards. Without --since, it compares
-that with the commit, the image or the empty directory beneath it.`
-	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		hasBoth := o.spec.SnapshotName != "" && o.spec.WorkspaceName != ""
-		hasTwoSources := o.namesStored() && len(args) > 0
-		if hasBoth || hasTwoSources {
-			return errors.New("pass only one of POD TARGET, --snapshot and --workspace")
-		}
-		if err := o.checkCheckpointFlags(); err != nil || o.namesStored() {
-			return err
-		}
-		return cmdline.ArgsBetween(2, 2, "a POD and a TARGET, or --snapshot or --workspace")(cmd, args)
-	}
-	o.addSourceFlags(cmd)
+Without --since, the changes of a fork are those since it was forked. Anything else is compared
+with the commit, the image or the empty directory beneath it.`
 	cmd.Flags().Var(&o.since, "since", "the workspace's checkpoint to compare with, or 0 for what it has started from")
-	cmd.ValidArgsFunction = o.completeCopyOnWriteTarget()
 }
 
-// readStored runs action on the snapshot or the workspace in the flags.
-func (o *readOptions) readStored(cmd *cobra.Command, action readAction) error {
-	return o.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, op *operation) error {
+// read runs action on the snapshot or the workspace that the flags or the arguments select.
+func (o *readOptions) read(cmd *cobra.Command, args []string, action readAction) error {
+	pod := noPod
+	if !o.namesStored() {
+		pod = args[0]
+	}
+	return o.operate(cmd.Context(), cmd, pod, func(ctx context.Context, op *operation) error {
+		if pod != noPod {
+			if err := o.selectMounted(ctx, op, args[1]); err != nil {
+				return err
+			}
+		}
 		access, err := op.readAccess(ctx, o.spec.SnapshotName, o.spec.WorkspaceName, o.policy)
 		if err != nil {
 			return err
@@ -131,40 +138,17 @@ func (o *readOptions) readStored(cmd *cobra.Command, action readAction) error {
 	})
 }
 
-// baseUse is whether an action reads the files of a Git base.
-type baseUse int
-
-const (
-	withoutBase baseUse = iota
-	withBase
-)
-
-// readCopy runs action on a snapshot of the caller's copy at a target. A temporary snapshot stores no Git base, so an
-// action that needs it gets an ordinary one. Either is purged afterwards, or else when its time to live ends.
-func (o *readOptions) readCopy(cmd *cobra.Command, pod, target string, use baseUse, action readAction) error {
-	return o.operate(cmd.Context(), cmd, pod, func(ctx context.Context, op *operation) error {
-		needsBase := use == withBase && op.entryAt(target).Kind == grant.KindGit
-		request := snapshotOptions{operationFlags: operationFlags{wait: true}, policy: o.policy, ttl: o.timeout, temporary: !needsBase}
-		snapshot, err := request.take(ctx, op, target, "")
-		if snapshot != nil { // a snapshot that has failed exists too
-			defer op.purgeSnapshot(context.WithoutCancel(ctx), snapshot)
-		}
-		if err != nil {
-			return err
-		}
-		o.spec.Access = snapshot.Spec.Access
-		o.spec.SnapshotName = snapshot.Name
-		return o.transfer(ctx, op, action)
-	})
-}
-
-// purgeSnapshot ignores errors, because the snapshot has a time to live.
-func (s *session) purgeSnapshot(ctx context.Context, snapshot *v1alpha1.MountSnapshot) {
-	if snapshot.Spec.Temporary { // it is never retained, so it needs no request to purge and no finalizer
-		_ = s.snapshots().DeleteAndRetain(ctx, snapshot)
-		return
+// selectMounted selects the workspace at a target, and saves it unless the flags name a checkpoint.
+func (o *readOptions) selectMounted(ctx context.Context, op *operation, target string) error {
+	name, err := op.workspaceAt(ctx, target)
+	if err != nil {
+		return err
 	}
-	_ = s.snapshots().Delete(ctx, snapshot)
+	o.spec.WorkspaceName = name
+	if o.checkpoint.selected != nil {
+		return nil
+	}
+	return op.saveBeforeRead(ctx, name)
 }
 
 // transfer runs action on what o.spec names. It uses its own client, because --request-timeout would end a long download.

@@ -32,14 +32,15 @@ func newCheckpoints() *cobra.Command {
 		Use:   "checkpoints WORKSPACE",
 		Short: "List the checkpoints that a workspace keeps",
 		Long: `checkpoints lists the saved states of a workspace that you may mount, oldest first. ADDED is
-what each has added to the store. One that a rewind has created shows in REWOUND-TO whose
-content it has.`,
+what each has added to the store. REWOUND-TO and PROMOTED-FROM name the checkpoint or the fork
+whose content it got. A checkpoint that is PINNED or has FORKS is never dropped. The command warns
+if others were dropped because the history exceeded its budget.`,
 		Example: `  node-mounts checkpoints ada
   node-mounts checkpoints ada -o json`,
 		Args: cmdline.ArgsBetween(1, 1, "a WORKSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.spec.WorkspaceName = args[0]
-			return o.readStored(cmd, printCheckpoints)
+			return o.read(cmd, args, printCheckpoints)
 		},
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 			if len(args) > 0 {
@@ -59,6 +60,7 @@ func printCheckpoints(ctx context.Context, op *operation, e client.Export) error
 	if err != nil {
 		return err
 	}
+	op.warnOfDrops(ctx, e.Spec.WorkspaceName, forever)
 	if op.format.IsStructured() {
 		return printer.WriteDocument(op.out, op.format, checkpointsReport{all})
 	}
@@ -67,32 +69,39 @@ func printCheckpoints(ctx context.Context, op *operation, e client.Export) error
 		return nil
 	}
 	var rows [][]string
+	var hasPins, hasForks, hasPromotions bool
 	for _, c := range all {
+		hasPins = hasPins || c.Pinned
+		hasForks = hasForks || c.Forks > 0
+		hasPromotions = hasPromotions || c.PromotedFrom != ""
 		rewoundTo := ""
 		if c.RewoundTo != 0 {
 			rewoundTo = fmt.Sprint(c.RewoundTo)
 		}
-		rows = append(rows, []string{fmt.Sprint(c.Number), c.SavedAt.UTC().Format(time.RFC3339), cmdline.FormatBytes(c.AddedBytes), rewoundTo, c.Note})
+		rows = append(rows, []string{
+			fmt.Sprint(c.Number), c.SavedAt.UTC().Format(time.RFC3339), cmdline.FormatBytes(c.AddedBytes),
+			yesNo(&c.Pinned), fmt.Sprint(c.Forks), rewoundTo, c.PromotedFrom, c.Note,
+		})
 	}
-	return cmdline.WriteTable(op.out, []string{"CHECKPOINT", "SAVED", "ADDED", "REWOUND-TO", "NOTE"}, rows)
+	head := []string{"CHECKPOINT", "SAVED", "ADDED", "PINNED", "FORKS", "REWOUND-TO", "PROMOTED-FROM", "NOTE"}
+	return printer.WriteColumns(op.out, head, rows, printer.ShownIf(hasPins, "PINNED"), printer.ShownIf(hasForks, "FORKS"), printer.ShownIf(hasPromotions, "PROMOTED-FROM"))
 }
 
 func newLs() *cobra.Command {
 	var o readOptions
 	cmd := &cobra.Command{
-		Use:   "ls [PATH] (--workspace NAME | --snapshot NAME)",
+		Use:   "ls " + sourceUsage + " [PATH]",
 		Short: "List a directory of a workspace or a snapshot",
 		Long: `ls lists a directory as a mount would show it, with the files of a Git base. PATH is relative to
 the mount, and no symlink in it is followed. Names with special characters are quoted.`,
 		Example: `  node-mounts ls --workspace ada
   node-mounts ls src --workspace ada --checkpoint 12 -o json`,
-		Args: o.storedArgs(cmdline.ArgsBetween(0, 1, "at most a PATH")),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			path := ""
-			if len(args) > 0 {
-				path = args[0]
+			if len(args) > o.sourceArgs() {
+				path = args[o.sourceArgs()]
 			}
-			return o.readStored(cmd, func(ctx context.Context, op *operation, e client.Export) error {
+			return o.read(cmd, args, func(ctx context.Context, op *operation, e client.Export) error {
 				entries, err := e.ListDir(ctx, path)
 				if err != nil {
 					return err
@@ -101,7 +110,7 @@ the mount, and no symlink in it is followed. Names with special characters are q
 			})
 		},
 	}
-	o.addSourceFlags(cmd)
+	o.addSource(cmd, 0, 1)
 	o.format.AddFlag(cmd, printer.Table, printer.JSON, printer.YAML)
 	return cmd
 }

@@ -72,7 +72,7 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 		fmt.Fprintln(o.errOut, "no data is retained")
 		return nil
 	}
-	head := []string{"NAMESPACE", "KIND", "NAME", "OWNER", "SIZE", "REASON", "PURGE", "ID", "BASE", "NAMESPACE-UID"}
+	head := []string{"NAMESPACE", "KIND", "NAME", "OWNER", "SIZE", "REASON", "PURGE", "ID", "FORKS", "BASE", "NAMESPACE-UID"}
 	var rows [][]string
 	for _, d := range directories {
 		owner := cmp.Or(d.Owner.User, "policy "+d.Owner.Policy)
@@ -81,11 +81,14 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 			purge = d.PurgeAt.UTC().Format(time.RFC3339)
 		}
 		rows = append(rows, []string{
-			d.Namespace, string(d.Kind), d.Name, owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID, d.Base, string(d.NamespaceUID),
+			d.Namespace, string(d.Kind), d.Name, owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID,
+			abbreviate(d.Forks), d.Base, string(d.NamespaceUID),
 		})
 	}
 	hasOthers := slices.ContainsFunc(directories, func(d v1alpha1.RetainedDirectory) bool { return d.Namespace != o.namespace })
-	return printer.WriteColumns(o.out, head, rows, printer.ShownIf(hasOthers, "NAMESPACE"), printer.ShownIf(o.format == printer.Wide, "BASE", "NAMESPACE-UID"))
+	hasForks := slices.ContainsFunc(directories, func(d v1alpha1.RetainedDirectory) bool { return len(d.Forks) > 0 })
+	return printer.WriteColumns(o.out, head, rows,
+		printer.ShownIf(hasForks, "FORKS"), printer.ShownIf(hasOthers, "NAMESPACE"), printer.ShownIf(o.format == printer.Wide, "BASE", "NAMESPACE-UID"))
 }
 
 func newRetainedPurge() *cobra.Command {
@@ -94,7 +97,8 @@ func newRetainedPurge() *cobra.Command {
 		Use:   "purge (NAME | ID)",
 		Short: "Delete retained data now",
 		Long: `purge deletes the files of a deleted workspace or snapshot, which cannot be undone. It is for
-their owner or an administrator. If several have the NAME, it needs the ID that list shows.`,
+their owner or an administrator. If several have the NAME, it needs the ID that list shows.
+It is refused while the workspace has forks.`,
 		Example: `  node-mounts retained purge ada`,
 		Args:    cmdline.ArgsBetween(1, 1, "a NAME or an ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {

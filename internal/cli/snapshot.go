@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +15,6 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -32,23 +30,20 @@ type snapshotOptions struct {
 	policy string
 	of     v1alpha1.WorkspaceRef
 	ttl    time.Duration
-	// temporary is set by diff and export, and has no flag.
-	temporary bool
 }
 
 func newSnapshot() *cobra.Command {
 	var o snapshotOptions
 	cmd := &cobra.Command{
 		Use:   "snapshot (POD TARGET | --workspace WORKSPACE) [NAME]",
-		Short: "Save the changes in a copy-on-write mount, so that other Pods can start from them",
-		Long: `snapshot creates a MountSnapshot: a crash-consistent copy of the changes in a mount with
-the mode cow and the kind git, image or empty, kept in the store. The Pod keeps
-running, and its writes pause briefly. Without a NAME, one is generated. A workspace need
-not be mounted.
+		Short: "Copy a checkpoint of a workspace under its own name, to share it or to keep it",
+		Long: `snapshot saves a workspace, and copies that checkpoint into a MountSnapshot. Name the
+workspace, which need not be mounted, or a Pod and its target there. Without a NAME, one is
+generated.
 
 Any Pod of the namespace can then start from it with grant --snapshot, and so read all of it.
-Under a MountPolicy, only its author may, unless a rule lists the snapshot. It outlives the Pod.
-List snapshots with kubectl, as mountsnapshots.`,
+Under a MountPolicy, only its author may, unless a rule lists the snapshot. It outlives the
+workspace. List snapshots with kubectl, as mountsnapshots.`,
 		Example: `  node-mounts snapshot sandbox app deps-installed
   node-mounts snapshot sandbox app --ttl 24h -o json
   node-mounts snapshot --workspace ada before-upgrade
@@ -67,7 +62,7 @@ List snapshots with kubectl, as mountsnapshots.`,
 	cmd.Flags().StringVar(&o.of.Recovered, "recovered", "", "a writer in the workspace's status.recovered, to take the changes that a takeover has lost")
 	addCheckpointNumberFlag(cmd, &o.of.Checkpoint, "checkpoint", "`number` of one of the workspace's checkpoints (default: its present state)")
 	addPolicyFlag(cmd, &o.policy)
-	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the snapshot is stored; --wait=false returns at once")
+	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the snapshot is stored; --wait=false returns after the save")
 	o.addTimeoutFlag(cmd, defaultSnapshotWait)
 	o.clusterFlags.addFlags(cmd)
 	o.format.AddFlag(cmd, printer.Text, printer.JSON, printer.YAML)
@@ -83,8 +78,6 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 		args = append([]string{noPod, "TARGET"}, args...)
 	case o.of.Recovered != "":
 		return cmdline.Usage(errors.New("--recovered requires --workspace"), "")
-	case o.of.Checkpoint != 0:
-		return cmdline.Usage(errors.New("--checkpoint requires --workspace"), "")
 	}
 	name := ""
 	if len(args) > 2 {
@@ -94,69 +87,41 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 		}
 	}
 	return o.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, op *operation) error {
-		snapshot, err := o.take(ctx, op, args[1], name)
+		if o.of.Name == "" {
+			workspace, err := op.workspaceAt(ctx, args[1])
+			if err != nil {
+				return err
+			}
+			o.of.Name = workspace
+		}
+		snapshot, err := o.take(ctx, op, name)
 		if err != nil {
 			return err
 		}
-		return op.printSnapshot(snapshot)
+		return op.printSnapshot(snapshot, args[1])
 	})
 }
 
-// take returns the object once it exists, even with an error.
-func (o *snapshotOptions) take(ctx context.Context, op *operation, target, name string) (_ *v1alpha1.MountSnapshot, err error) {
-	spec := v1alpha1.MountSnapshotSpec{TTLSeconds: int32(min(math.Ceil(o.ttl.Seconds()), math.MaxInt32)), Temporary: o.temporary}
-	if o.of.Name != "" {
-		spec.Workspace = &o.of
-		op.ref.Name = o.of.Name // for the generated name and the hints
-		spec.Access, err = op.readAccess(ctx, "", o.of.Name, o.policy)
-	} else {
-		spec.Pod = v1alpha1.PodRef{Name: op.ref.Name, UID: op.ref.UID}
-		spec.Target = target
-		spec.Access, err = op.snapshotAccess(ctx, target, o.policy)
-	}
+func (o *snapshotOptions) take(ctx context.Context, op *operation, name string) (*v1alpha1.MountSnapshot, error) {
+	access, err := op.readAccess(ctx, "", o.of.Name, o.policy)
 	if err != nil {
 		return nil, err
 	}
-	// The Pod does not own it: a snapshot is taken to outlive the Pod.
-	object := metav1.ObjectMeta{Namespace: op.ref.Namespace, Name: name, GenerateName: client.NewBinding(op.ref, spec.Access).GenerateName}
-	created, err := op.snapshots().Create(ctx, object, spec)
+	if isOfPresentState := o.of.Checkpoint == 0 && o.of.Recovered == ""; isOfPresentState {
+		if err := op.saveBeforeRead(ctx, o.of.Name); err != nil {
+			return nil, err
+		}
+	}
+	prefix := client.NewBinding(client.PodRef{Name: o.of.Name}, access).GenerateName
+	object := metav1.ObjectMeta{Namespace: op.ref.Namespace, Name: name, GenerateName: prefix}
+	created, err := op.snapshots().Create(ctx, object, v1alpha1.MountSnapshotSpec{Access: access, Workspace: &o.of, TTLSeconds: wholeSeconds(o.ttl)})
 	if err != nil || !o.wait {
 		return created, op.explainSnapshotError(name, err)
 	}
 	progress := newProgressBar(op.errOut, "snapshot", created.Name)
 	defer progress.clear()
 	stored, err := op.snapshots().Wait(ctx, created, progress.showBytes)
-	return cmp.Or(stored, created), op.explainSnapshotError(created.Name, err)
-}
-
-// snapshotAccess returns the access under which the caller may take a snapshot of target. The controller checks that
-// too, but would leave a failed object behind.
-func (o *operation) snapshotAccess(ctx context.Context, target, policyName string) (access v1alpha1.Access, err error) {
-	who, err := o.identify(ctx, policyName)
-	if err != nil {
-		return access, err
-	}
-	m, err := o.copyOnWriteEntry(o.pod, target)
-	if err != nil {
-		return access, err
-	}
-	if info, _ := m.Kind.Info(); !info.Snapshots {
-		return access, cmdline.WithHint(fmt.Errorf("%s is a %s, which has no snapshots, because nothing identifies its content", target, m.Kind.Name()),
-			"snapshots need the kind git, image or empty")
-	}
-	if service := o.serviceAccess(ctx, target); service != nil {
-		return service[0], nil
-	}
-	policies, err := who.candidates("")
-	if err != nil {
-		return access, err
-	}
-	policies = slices.DeleteFunc(policies, func(p usablePolicy) bool { return !p.access.Owns(grant.Copy{User: m.User}) })
-	if len(policies) == 0 {
-		return access, fmt.Errorf("the copy of %s %w", target, errOtherUser)
-	}
-	m.Secret = "" // the entry may name a copy of the Secret, and it is not read again
-	return who.choose(policies, o.pod.Labels, m, nil)
+	return stored, op.explainSnapshotError(created.Name, err)
 }
 
 // readAccess returns the access under which the caller may read the snapshot or else the workspace: their own, or as a
@@ -204,19 +169,18 @@ func (s *session) findStored(ctx context.Context, snapshot, workspace string) (s
 	return w, w.Spec.Access, nil
 }
 
-// printSnapshot prints the result, and the command that forks the snapshot.
-func (o *operation) printSnapshot(snapshot *v1alpha1.MountSnapshot) error {
+// printSnapshot prints the result, and the command that mounts a copy of the snapshot at target.
+func (o *operation) printSnapshot(snapshot *v1alpha1.MountSnapshot, target string) error {
 	if o.format.IsStructured() {
 		snapshot.ManagedFields = nil
 		return printer.WriteDocument(o.out, o.format, snapshot)
 	}
 	result := "requested"
 	if st := snapshot.Status; st.Base != nil {
-		result = fmt.Sprintf("stored: %s, base %s, writes paused for %s",
-			cmdline.FormatBytes(st.TotalBytes), cmdline.Sanitize(st.Base.Summary), time.Duration(st.PausedMilliseconds)*time.Millisecond)
+		result = fmt.Sprintf("stored: %s, base %s", cmdline.FormatBytes(st.TotalBytes), cmdline.Sanitize(st.Base.Summary))
 	}
-	_, err := fmt.Fprintf(o.out, "mountsnapshot/%s %s\nFork it into a Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s --wait\n",
-		snapshot.Name, result, programName, o.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"}), cmp.Or(snapshot.Spec.Target, "TARGET"))
+	_, err := fmt.Fprintf(o.out, "mountsnapshot/%s %s\nMount a copy of it in a Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s --wait\n",
+		snapshot.Name, result, programName, o.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"}), target)
 	return err
 }
 

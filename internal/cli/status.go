@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -170,6 +171,7 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 	for _, kept := range workspaceCopies(p, c.names) {
 		if w, err := c.workspaces().Get(ctx, p.Namespace, refName(kept.Workspace)); err == nil { // it needs a permission
 			warn(errOut, client.WorkspaceProblem(w))
+			addWorkspace(sums[0].Targets, w)
 		}
 	}
 	if s.format.IsStructured() {
@@ -240,7 +242,7 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 		workspaces = workspaces || t.Workspace != ""
 		holders = holders || t.Holder != ""
 		rows = append(rows, []string{
-			t.Target, t.Kind, t.Source, t.Mode, t.Size, refName(t.Snapshot), refName(t.Workspace), optional(t.AllowExec), t.Revision,
+			t.Target, t.Kind, t.Source, t.Mode, t.Size, refName(t.Snapshot), describeWorkspace(t), optional(t.AllowExec), t.Revision,
 			t.Secret, t.Owner, t.MountBinding, t.Holder, t.State, t.Flags, shortCode(t.Code), t.Reason,
 		})
 	}
@@ -252,6 +254,23 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 		printer.ShownIf(wide && detailed, "BINDING"),
 		printer.ShownIf(detailed, "FLAGS"),
 	)
+}
+
+// describeWorkspace returns the name of a target's workspace, and in brackets what limits or extends its life.
+func describeWorkspace(t targetSummary) string {
+	var details []string
+	if t.Parent != "" {
+		details = append(details, "fork of "+t.Parent)
+	} else if t.Temporary {
+		details = append(details, "temporary")
+	}
+	if len(t.Forks) > 0 {
+		details = append(details, cmdline.Plural(len(t.Forks), "fork", "forks"))
+	}
+	if len(details) == 0 {
+		return refName(t.Workspace)
+	}
+	return refName(t.Workspace) + " (" + strings.Join(details, ", ") + ")"
 }
 
 // optional formats *value, or returns "" if value is nil.

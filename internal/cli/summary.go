@@ -101,6 +101,10 @@ type targetSummary struct {
 	Digest       string `json:"digest,omitempty"` // of an image, from the agent
 	Code         string `json:"code,omitempty"`
 	Reason       string `json:"reason,omitempty"`
+	// Temporary, Parent and Forks come from the target's Workspace, and are set only in the status of one Pod.
+	Temporary bool     `json:"temporary,omitempty"`
+	Parent    string   `json:"parent,omitempty"`
+	Forks     []string `json:"forks,omitempty"`
 	// ChangesLost is set if the target is a workspace that was resumed without some of its changes.
 	ChangesLost grant.Loss `json:"changes_lost,omitzero"`
 }
@@ -158,6 +162,17 @@ func addLosses(targets []targetSummary, status grant.Status) {
 		if mounted.Loss.Cause != "" {
 			targets[i].ChangesLost = mounted.Loss
 			targets[i].Reason = cmp.Or(targets[i].Reason, mounted.Loss.String())
+		}
+	}
+}
+
+// addWorkspace completes the target at which w is granted.
+func addWorkspace(targets []targetSummary, w *v1alpha1.Workspace) {
+	for i := range targets {
+		if t := &targets[i]; t.Workspace == w.Ref() {
+			t.Temporary = w.Spec.IsTemporary()
+			t.Parent = w.Status.Parent.Name
+			t.Forks = w.Status.Forks
 		}
 	}
 }
@@ -250,7 +265,7 @@ func withBindings(rows []targetSummary, bindings []v1alpha1.MountBinding) []targ
 // summarizeUngranted describes a mount for which the Pod's grant has no entry.
 func summarizeUngranted(m boundMount) targetSummary {
 	t := summarizeEntry(m.Grant())
-	// The binding of a fork or a workspace does not show the kind of its base.
+	// The binding of a snapshot or a workspace does not show the kind of its base.
 	if m.Snapshot != nil {
 		t.Kind, t.Snapshot = "", m.Snapshot.Name
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"slices"
 	"strings"
 
@@ -23,6 +22,44 @@ import (
 
 func (s *session) workspaces() *client.Workspaces { return client.NewWorkspaces(s.core.RESTClient()) }
 
+// workspaceArgs returns the arguments that name a workspace in a suggested command.
+func (o *operation) workspaceArgs(name string) string {
+	return o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: name})
+}
+
+// workspaceAt returns the name of the workspace that is granted at a target of the Pod.
+func (o *operation) workspaceAt(ctx context.Context, target string) (string, error) {
+	m := o.entryAt(target)
+	if m.Workspace != "" {
+		return refName(m.Workspace), nil
+	}
+	if m.Target == "" {
+		return "", cmdline.WithHint(fmt.Errorf("not granted: %s", target), o.statusCommand()+" shows the mounts")
+	}
+	if err := o.workspaces().CheckStore(ctx, o.namespace); err != nil { // the hint below would not work then
+		return "", err
+	}
+	hint := "a workspace starts from a repository, an image, a snapshot or nothing: see --workspace and --temporary in `node-mounts grant --help`"
+	if info, _ := m.Kind.Info(); info.Snapshots {
+		hint = "mount it as a temporary workspace: add `--workspace NAME --temporary` to its `node-mounts grant`. That starts without the present changes"
+	}
+	return "", cmdline.WithHint(&client.MountError{Target: target, Reason: v1alpha1.ReasonNotAWorkspace}, hint)
+}
+
+// saveBeforeRead makes the present state of a workspace its newest checkpoint. A user with whom the workspace is only
+// shared may read it but not save it, and gets a warning instead.
+func (o *operation) saveBeforeRead(ctx context.Context, name string) error {
+	err := o.change(ctx, name, func(ctx context.Context, c workspaceChange) error {
+		_, err := c.requests.Save(ctx, c.namespace, name, "", c.caller)
+		return err
+	})
+	if apierrors.IsForbidden(err) {
+		fmt.Fprintf(o.errOut, "warning: you may not save the workspace %s, so any changes since its last save are missing\n", name)
+		return nil
+	}
+	return err
+}
+
 // warn prints err, unless it is nil, with its remedy.
 func warn(errOut io.Writer, err error) {
 	if err == nil {
@@ -36,14 +73,14 @@ func warn(errOut io.Writer, err error) {
 // workspaceTemplate returns the template for --workspace, or nil if the flags have only its name. base is a writable
 // copy of what the flags name, which is empty by default.
 func (g *grantOptions) workspaceTemplate(cmd *cobra.Command, base v1alpha1.Mount) *v1alpha1.WorkspaceTemplate {
-	t := &v1alpha1.WorkspaceTemplate{Git: base.Git, Image: base.Image, Snapshot: base.Snapshot, History: g.keep.history(cmd)}
+	t := &v1alpha1.WorkspaceTemplate{Git: base.Git, Image: base.Image, Snapshot: base.Snapshot, Temporary: g.temporary, History: g.keep.history(cmd)}
 	if cmd.Flags().Changed("kind") {
 		t.Empty = base.Empty
 	}
 	if base.CopyOnWrite != nil {
 		t.Size = base.CopyOnWrite.Size
 	}
-	t.IdleTTLSeconds = int32(math.Ceil(g.idleTTL.Seconds()))
+	t.IdleTTLSeconds = wholeSeconds(g.idleTTL)
 	hasSettings := t.IdleTTLSeconds > 0 || t.History != v1alpha1.History{}
 	if !t.CanCreate() && !hasSettings {
 		return nil
@@ -222,7 +259,7 @@ func (o *operation) waitForFinalSave(ctx context.Context, c grant.Copy) error {
 }
 
 func (o *operation) unsavedError(target, workspace string, cause error) error {
-	save := "`node-mounts save " + o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: workspace}) + "`"
+	save := "`node-mounts save " + o.workspaceArgs(workspace) + "`"
 	return cmdline.WithHint(fmt.Errorf("%s is unmounted, but its final save is not confirmed: %w", target, cause),
 		"the node keeps the changes and retries: keep it until "+save+" succeeds")
 }

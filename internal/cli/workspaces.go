@@ -31,6 +31,7 @@ func newWorkspaces() *cobra.Command {
 		Use:   "workspaces",
 		Short: "List workspaces, of all users or of one",
 		Long: `workspaces lists the workspaces of a namespace, with their users and the time of their last use.
+It also shows which are temporary, the parent of each fork, and how many forks each parent has.
 
 --user selects those that a service has created for that user, and --author those that someone
 has created with their own account. The two are different users, even with the same name.`,
@@ -88,7 +89,7 @@ func (o *workspacesOptions) list(ctx context.Context, op *operation) ([]v1alpha1
 }
 
 func (o *operation) printWorkspaces(all []v1alpha1.Workspace) error {
-	head := []string{"NAMESPACE", "NAME", "USER", "REASON", "SIZE", "USED", "POD", "SAVED", "LAST-USED", "IDLE-TTL", "POLICY", "BASE"}
+	head := []string{"NAMESPACE", "NAME", "USER", "REASON", "SIZE", "USED", "POD", "SAVED", "LAST-USED", "IDLE-TTL", "TEMPORARY", "PARENT", "FORKS", "POLICY", "BASE"}
 	var rows [][]string
 	for i := range all {
 		w := &all[i]
@@ -96,19 +97,23 @@ func (o *operation) printWorkspaces(all []v1alpha1.Workspace) error {
 		if c := meta.FindStatusCondition(w.Status.Conditions, v1alpha1.ConditionSaved); c != nil {
 			saved = string(c.Status)
 		}
-		if w.Spec.IdleTTLSeconds > 0 {
-			ttl = duration.HumanDuration(time.Duration(w.Spec.IdleTTLSeconds) * time.Second)
+		if w.Spec.IdleTTL() > 0 {
+			ttl = duration.HumanDuration(w.Spec.IdleTTL())
 		}
 		if w.Status.Base != nil {
 			base = w.Status.Base.Summary
 		}
 		rows = append(rows, []string{
 			w.Namespace, w.Name, w.Spec.UserName(), w.ReadyCondition().Reason, optionalSize(w.Status.Size), optionalSize(w.Status.Used),
-			w.Status.PodName, saved, describeLastUse(w), ttl, w.Spec.PolicyName(), base,
+			w.Status.PodName, saved, describeLastUse(w), ttl, yesNo(new(w.Spec.IsTemporary())), w.Status.Parent.Name, fmt.Sprint(len(w.Status.Forks)),
+			w.Spec.PolicyName(), base,
 		})
 	}
-	hasTTL := slices.ContainsFunc(all, func(w v1alpha1.Workspace) bool { return w.Spec.IdleTTLSeconds > 0 })
+	hasTTL := slices.ContainsFunc(all, func(w v1alpha1.Workspace) bool { return w.Spec.IdleTTL() > 0 })
+	hasTemporary := slices.ContainsFunc(all, func(w v1alpha1.Workspace) bool { return w.Spec.IsTemporary() })
+	hasForks := slices.ContainsFunc(all, func(w v1alpha1.Workspace) bool { return w.Spec.Fork != nil || len(w.Status.Forks) > 0 })
 	return printer.WriteColumns(o.out, head, rows,
+		printer.ShownIf(hasTemporary, "TEMPORARY"), printer.ShownIf(hasForks, "PARENT", "FORKS"),
 		printer.ShownIf(o.allNamespaces, "NAMESPACE"), printer.ShownIf(hasTTL, "IDLE-TTL"), printer.ShownIf(o.format == printer.Wide, "POLICY", "BASE"))
 }
 

@@ -18,6 +18,7 @@ type historyCall struct {
 	Note   string          `json:"note"`
 	Number int64           `json:"number"`
 	Pod    string          `json:"pod"`
+	Fork   string          `json:"fork"` // the name of the fork to create or to promote
 	Access v1alpha1.Access `json:"access"`
 }
 
@@ -41,6 +42,12 @@ func changeHistory(ctx context.Context, core *corev1client.CoreV1Client, namespa
 		err = takeSnapshot(ctx, client.NewSnapshots(core.RESTClient()), checkpoint, call.Access)
 	case call.Action == "fork":
 		err = fork(ctx, core, checkpoint, call)
+	case call.Action == "promote":
+		err = promote(ctx, workspaces, namespace, name, call)
+	case call.Action == "pin":
+		err = workspaces.Pin(ctx, checkpoint, call.Access.Author)
+	case call.Action == "unpin":
+		err = workspaces.Unpin(ctx, checkpoint, call.Access.Author)
 	default:
 		err = fmt.Errorf("unknown action %q", call.Action)
 	}
@@ -58,14 +65,20 @@ func takeSnapshot(ctx context.Context, snapshots *client.Snapshots, of client.Ch
 }
 
 func fork(ctx context.Context, core *corev1client.CoreV1Client, of client.Checkpoint, call historyCall) error {
-	snapshot, err := client.NewSnapshots(core.RESTClient()).ForFork(ctx, of, call.Access, nil)
+	pod, err := core.Pods(of.Namespace).Get(ctx, call.Pod, metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
-	m := v1alpha1.Mount{Target: "work", Snapshot: &v1alpha1.SnapshotSource{Name: snapshot.Name}}
-	spec, err := json.Marshal(v1alpha1.MountBindingSpec{Access: call.Access, Mounts: []v1alpha1.Mount{m}})
+	ref := client.PodRef{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID}
+	_, err = client.NewWorkspaces(core.RESTClient()).Fork(ctx, of, ref, client.ForkOptions{Name: call.Fork}, call.Access.Author)
+	return err
+}
+
+func promote(ctx context.Context, workspaces *client.Workspaces, namespace, into string, call historyCall) error {
+	saved, err := workspaces.Save(ctx, namespace, call.Fork, "", call.Access.Author)
 	if err != nil {
 		return err
 	}
-	return changeMounts(ctx, core, of.Namespace, "mount", call.Pod, string(spec))
+	_, err = workspaces.Promote(ctx, saved, into, call.Access.Author)
+	return err
 }
