@@ -70,7 +70,7 @@ func (w *world) startAgent(namespace, node, store string) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- c.Run(ctx, &fakeAgent{api: c, node: node, store: store, copies: map[string][]grant.Copy{}})
+		ended <- c.Run(ctx, &fakeAgent{api: c, node: node, store: store, copies: map[string][]grant.Copy{}, lastRequests: map[string]int64{}})
 	}()
 	return func() {
 		cancel()
@@ -85,10 +85,11 @@ type fakeAgent struct {
 	api         *kube.Controller
 	node, store string // store is the workspace controller's directory
 
-	mu        sync.Mutex              // guards the following
-	copies    map[string][]grant.Copy // by the Pod's UID
-	discarded []grant.Copy
-	lastID    int
+	mu           sync.Mutex              // guards the following
+	copies       map[string][]grant.Copy // by the Pod's UID
+	discarded    []grant.Copy
+	lastID       int
+	lastRequests map[string]int64 // the number of the last served save, by the ID of the copy
 }
 
 // fetching is the delay between the first status and the one with the fetched mounts.

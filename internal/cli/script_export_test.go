@@ -39,7 +39,7 @@ func (w *world) store(ts *testscript.TestScript, _ bool, args []string) {
 	if slices.Contains(args, "git") {
 		save = saveEdit
 	}
-	head, err := save(context.Background(), series, s.Spec)
+	head, err := save(context.Background(), series)
 	ts.Check(err)
 	if slices.Contains(args, "damaged") {
 		ts.Check(checkpointstest.Flip(context.Background(), series, head.Packs[0], 4))
@@ -49,20 +49,17 @@ func (w *world) store(ts *testscript.TestScript, _ bool, args []string) {
 	w.report(ts, false, []string{s.Name, "True", v1alpha1.ReasonStored})
 }
 
-func saveHostileNames(ctx context.Context, series records.Series, _ v1alpha1.MountSnapshotSpec) (records.Record, error) {
+func saveHostileNames(ctx context.Context, series records.Series) (records.Record, error) {
 	return checkpointstest.Save(ctx, series, map[string]string{
 		".git/index": "", "README.md": "read me\n", "vendor/.git": "", "x\x1b[2J\nD\tforged": "", "y\u009b2J\x7f": "", "\xff.txt": "",
 	})
 }
 
-// saveEdit stores the Git base unless the snapshot is temporary, as a node does.
-func saveEdit(ctx context.Context, series records.Series, spec v1alpha1.MountSnapshotSpec) (records.Record, error) {
+func saveEdit(ctx context.Context, series records.Series) (records.Record, error) {
 	history := checkpointstest.History{
 		URL: "https://example.org/app", Commit: strings.Repeat("a", 40),
 		Turns: []checkpointstest.Turn{{Files: map[string]string{"main": "new\n", "run.log": ""}}},
-	}
-	if !spec.Temporary {
-		history.Git = map[string]string{".gitignore": "*.log\n", "main": "old\n"}
+		Git:   map[string]string{".gitignore": "*.log\n", "main": "old\n"},
 	}
 	if _, err := series.Commit(ctx, records.Record{}); err != nil {
 		return records.Record{}, err

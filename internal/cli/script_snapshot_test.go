@@ -16,7 +16,7 @@ import (
 // report NAME STATUS REASON: once the MountSnapshot exists, the controller reports this Ready
 // condition for it, with a commit of https://example.org/app as the base.
 func (w *world) report(ts *testscript.TestScript, _ bool, args []string) {
-	status := fmt.Sprintf(`{"status": {"storeID": "id-%s", "totalBytes": 3145728, "pausedMilliseconds": 12, "copySize": "10Gi",
+	status := fmt.Sprintf(`{"status": {"storeID": "id-%s", "totalBytes": 3145728, "copySize": "10Gi",
 		"base": {"git": {"url": "https://example.org/app", "commit": %q}, "summary": "app@aaaaaaaaaaaa"},
 		"conditions": [{"type": "Ready", "status": %q, "reason": %q, "message": "the message", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}}`,
 		args[0], strings.Repeat("a", 40), args[1], args[2])

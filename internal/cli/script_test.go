@@ -97,6 +97,7 @@ func TestScripts(t *testing.T) {
 			ns := "script-" + strings.TrimPrefix(filepath.Base(env.WorkDir), "script-")
 			env.Values["namespace"] = ns
 			env.Setenv("NAMESPACE", ns)
+			env.Setenv("EXPORTED_STORE", w.exportsRoot)
 			env.Setenv("KUBECONFIG", filepath.Join(env.WorkDir, "kubeconfig"))
 			env.Setenv("PATH", env.Getenv("PATH")+":"+os.Getenv("KUBEBUILDER_ASSETS"))
 			_, err := w.api.CoreV1().Namespaces().Create(context.Background(),
@@ -120,7 +121,7 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "timesout": timesOut, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "copies": w.copies,
-			"driver": drivers.driver, "pending": w.pending,
+			"write": write, "dropped": w.dropped, "driver": drivers.driver, "pending": w.pending,
 			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder, "saves": saves, "retained": w.retained, "store": w.store,
 		},
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"strconv"
@@ -18,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
@@ -29,6 +31,23 @@ const retrying = 50 * time.Millisecond
 // saves fail|work|change: the fake agents' saves of workspaces fail from now on, succeed, or also create a checkpoint.
 func saves(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs("store.saves"), []byte(args[0]), 0o600))
+}
+
+// write WORKSPACE FILE=CONTENT...: these are the workspace's own files, which its next requested save stores.
+func write(ts *testscript.TestScript, _ bool, args []string) {
+	ts.Check(os.WriteFile(ts.MkAbs("store.unsaved."+args[0]), []byte(strings.Join(args[1:], " ")), 0o600))
+}
+
+// dropped WORKSPACE: its record counts a checkpoint that was dropped for space.
+func (w *world) dropped(ts *testscript.TestScript, _ bool, args []string) {
+	o, err := client.NewWorkspaces(w.api.CoreV1().RESTClient()).Get(context.Background(), namespaceOf(ts), args[0])
+	ts.Check(err)
+	series := records.Series{Storage: storage.Local(ts.MkAbs("store")), Dir: storedir.Dir(o.Namespace, o.Status.StoreID)}
+	_, err = series.Update(context.Background(), func(r *records.Record) error {
+		r.Dropped = records.Dropped{Count: 1, Time: time.Now(), Newest: 1}
+		return nil
+	})
+	ts.Check(err)
 }
 
 // retained COUNT: waits until the namespace has so many RetainedData.
@@ -74,6 +93,35 @@ func addCheckpoint(r *records.Record) error {
 	return nil
 }
 
+// saveOnRequest stores the files of the command write if the request is new. It returns the workspace's head.
+func (a *fakeAgent) saveOnRequest(ctx context.Context, p plan.Pod, c grant.Copy, request grant.SaveRequest) (records.Record, error) {
+	series := a.series(p, c.Workspace)
+	if request.Number <= a.lastRequests[c.ID] {
+		return series.Head(ctx)
+	}
+	name, _, _ := strings.Cut(c.Workspace, "@")
+	unsaved := a.store + ".unsaved." + name
+	text, err := os.ReadFile(unsaved)
+	if errors.Is(err, fs.ErrNotExist) {
+		a.lastRequests[c.ID] = request.Number
+		return series.Head(ctx)
+	}
+	if err != nil {
+		return records.Record{}, err
+	}
+	files := map[string]string{}
+	for file := range strings.FieldsSeq(string(text)) {
+		path, content, _ := strings.Cut(file, "=")
+		files[path] = content
+	}
+	head, err := checkpointstest.Save(ctx, series, files)
+	if err != nil {
+		return head, err
+	}
+	a.lastRequests[c.ID] = request.Number
+	return head, os.Remove(unsaved)
+}
+
 // saveWorkspaces serves the requests for saves, and releases the unmounted workspaces. pending means that one is left.
 func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending bool, err error) {
 	var failure grant.Failure
@@ -85,7 +133,14 @@ func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending boo
 	for _, c := range a.copies[p.UID] {
 		if c.Workspace != "" && c.Mounted {
 			result := grant.SaveResult{Number: requests[c.ID].Number, UID: requests[c.ID].UID, Failure: failure}
-			reports[c.ID] = grant.WorkspaceReport{Workspace: c.Workspace, Requested: result}
+			head, err := a.saveOnRequest(ctx, p, c, requests[c.ID])
+			if err != nil {
+				return false, err
+			}
+			if newest := head.Newest(); newest.Number > 0 {
+				result.Checkpoint = grant.Checkpoint{Number: newest.Number, Digest: newest.Root.String()}
+			}
+			reports[c.ID] = grant.WorkspaceReport{Workspace: c.Workspace, Record: head.Number, Requested: result}
 		}
 	}
 	a.copies[p.UID] = slices.DeleteFunc(a.copies[p.UID], func(c grant.Copy) bool {

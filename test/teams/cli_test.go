@@ -96,22 +96,23 @@ func copies(t *testing.T, c *cluster) {
 
 func snapshots(t *testing.T, c *cluster) {
 	c.run(t, ada(), 0, "grant ada --kind empty --size 1Gi --target scratch")
-	c.run(t, bob(), 1, "snapshot ada scratch stolen --wait=false", "belongs to another user")
-	c.run(t, user{}, 0, "grant ada --kind empty --size 1Gi --target admins")
-	c.run(t, user{}, 0, "snapshot ada admins by-admin --wait=false -o json", `"policy": "default"`)
-	c.run(t, ada(), 0, "snapshot ada scratch drafts --wait=false -o json", `"policy": "researchers"`, `"name": "ada"`, `"uid": "`+string(c.pod(t, "red", "ada").UID))
+	c.run(t, ada(), 1, "snapshot ada scratch drafts", "NotAWorkspace", "--temporary")
+	w := workspaceOf(ada(), "red")
+	must(t, c.as(t, ada()).Create(t.Context(), w))
+	c.run(t, ada(), 0, "snapshot drafts --checkpoint 1 --wait=false -o json --workspace "+w.Name, `"policy": "researchers"`, `"name": "ada"`)
+	must(t, c.admin.Delete(t.Context(), w))
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "drafts"}}
 	must(t, c.admin.Status().Patch(t.Context(), snapshot, mergePatch(`{"status": {"storeID": "drafts", "base": {"empty": {}, "summary": "empty"},
 		"conditions": [{"type": "Ready", "status": "True", "reason": "Stored", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}}`)))
 
-	c.run(t, ada(), 0, "grant ada --snapshot drafts --size 1Gi --target fork")
-	c.run(t, bob(), 1, "grant bob --snapshot drafts --size 1Gi --target fork", "with the snapshot drafts")
-	fork := scratch("fork", "1Gi")
-	fork.Empty, fork.Snapshot = nil, &v1alpha1.SnapshotSource{Name: "drafts"}
-	o := request(bob(), "researchers", c.pod(t, "red", "bob"), fork)
+	c.run(t, ada(), 0, "grant ada --snapshot drafts --size 1Gi --target copy")
+	c.run(t, bob(), 1, "grant bob --snapshot drafts --size 1Gi --target copy", "with the snapshot drafts")
+	theft := scratch("copy", "1Gi")
+	theft.Empty, theft.Snapshot = nil, &v1alpha1.SnapshotSource{Name: "drafts"}
+	o := request(bob(), "researchers", c.pod(t, "red", "bob"), theft)
 	must(t, c.as(t, bob()).Create(t.Context(), o))
 	if c.outcome(t, o); len(c.granted(t, c.pod(t, "red", "bob"))) > 0 {
-		t.Error("Bob forks Ada's snapshot")
+		t.Error("Bob mounts Ada's snapshot")
 	}
 	if err := c.as(t, bob()).Delete(t.Context(), snapshot, client.DryRunAll); !isDenied(err) {
 		t.Errorf("Bob may delete Ada's snapshot: %v", err)

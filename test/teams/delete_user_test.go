@@ -39,13 +39,13 @@ func (f *fleet) createSecrets(t *testing.T, namespace string, names ...string) {
 
 // createOthers creates what the deletion of the service's user "bucket" must leave. It starts from their snapshot.
 func (f *fleet) createOthers(t *testing.T, snapshot *v1alpha1.MountSnapshot) (directories []records.Series) {
-	fork := newWorkspace("red", "fork", served("bucket-2"))
-	fork.Spec.Snapshot = &v1alpha1.SnapshotSource{Name: snapshot.Name}
+	derived := newWorkspace("red", "derived", served("bucket-2"))
+	derived.Spec.Snapshot = &v1alpha1.SnapshotSource{Name: snapshot.Name}
 	retained := newWorkspace("red", "others-deleted", served("Bucket"))
-	for _, w := range []*v1alpha1.Workspace{fork, retained, newWorkspace("red", "namesake", authored("bucket")), newWorkspace("red", "without-user", served(""))} {
+	for _, w := range []*v1alpha1.Workspace{derived, retained, newWorkspace("red", "namesake", authored("bucket")), newWorkspace("red", "without-user", served(""))} {
 		directories = append(directories, f.series(w.Namespace, f.createFilled(t, w).Status.StoreID))
 	}
-	must(t, f.admin.Create(t.Context(), bindingOf(fork)))
+	must(t, f.admin.Create(t.Context(), bindingOf(derived)))
 	must(t, f.admin.Delete(t.Context(), retained))
 	f.awaitRetained(t, retained)
 	f.createSecrets(t, "red", "git-bucket-2", "bucket-2-keys", "bucket-keys", "bucket")
@@ -67,6 +67,9 @@ func (f *fleet) deletesAUser(t *testing.T) {
 	want := slices.DeleteFunc(f.inventory(t), func(o string) bool { return slices.Contains(ofUser, o) })
 
 	retained := f.createFilled(t, newWorkspace("blue", "deleted", v1alpha1.Access{Policy: "others", User: name}))
+	// The names of the forks sort after those of their parents.
+	fork := f.createFilled(t, f.newFork(t, "unmounted-fork", unmounted, unmounted.Spec.Access))
+	orphan := f.createFilled(t, f.newFork(t, "deleted-fork", retained, retained.Spec.Access))
 	must(t, f.admin.Delete(t.Context(), retained))
 	f.awaitRetained(t, retained)
 	f.createSecrets(t, "blue", "git-bucket")
@@ -78,8 +81,8 @@ func (f *fleet) deletesAUser(t *testing.T) {
 	f.awaitObject(t, "the finalizer", mounted, func() bool { return len(mounted.Finalizers) > 0 })
 
 	everything := f.inventory(t)
-	f.run(t, user{}, 0, "delete-user bucket --dry-run", "2 objects of \"bucket\" would be deleted", "pass -A")
-	f.run(t, user{}, 0, "delete-user bucket -A --dry-run", "6 objects", "blue Secret git-bucket", "another user's workspace red/fork", "1 object of the account")
+	f.run(t, user{}, 0, "delete-user bucket --dry-run", "3 objects of \"bucket\" would be deleted", "pass -A")
+	f.run(t, user{}, 0, "delete-user bucket -A --dry-run", "8 objects", "blue Secret git-bucket", "another user's workspace red/derived", "1 object of the account")
 	if got := f.inventory(t); !slices.Equal(got, everything) {
 		t.Fatalf("a dry run has left %q of %q", got, everything)
 	}
@@ -99,6 +102,7 @@ func (f *fleet) deletesAUser(t *testing.T) {
 		t.Errorf("the objects are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	purged := []records.Series{writer, f.series("red", unmounted.Status.StoreID), f.series("red", snapshot.Status.StoreID), f.series("blue", retained.Status.StoreID)}
+	purged = append(purged, f.series("red", fork.Status.StoreID), f.series("blue", orphan.Status.StoreID))
 	for _, series := range slices.Concat(purged, kept) {
 		head, err := series.Head(t.Context())
 		must(t, err)

@@ -86,7 +86,7 @@ func objectCounts(t *testing.T, c *cluster) {
 	binding := request(ada(), "researchers", p, files("teams/red"))
 	snapshot := &v1alpha1.MountSnapshot{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "counted"},
-		Spec:       v1alpha1.MountSnapshotSpec{Access: request(ada(), "red-tools", p).Spec.Access, Pod: v1alpha1.PodRef{Name: p.Name, UID: p.UID}, Target: "t"},
+		Spec:       v1alpha1.MountSnapshotSpec{Access: request(ada(), "red-tools", p).Spec.Access, Workspace: &v1alpha1.WorkspaceRef{Name: "w"}},
 	}
 	must(t, api.Create(t.Context(), binding))
 	must(t, api.Create(t.Context(), snapshot))
@@ -97,7 +97,7 @@ func objectCounts(t *testing.T, c *cluster) {
 	must(t, try(bob(), "researchers"))
 	must(t, try(hub(), "hub"))
 	must(t, api.Patch(t.Context(), binding, mergePatch(`{"spec": {"mounts": []}}`)))
-	c.run(t, ada(), 0, "can-i", "POLICY MAX-OBJECTS MAX-NODE-DISK MAX-HOLDERS MAX-STORED", "researchers 2 32Gi 8 1Gi", "red-tools 100")
+	c.run(t, ada(), 0, "can-i", "POLICY MAX-OBJECTS MAX-NODE-DISK MAX-HOLDERS MAX-STORED", "researchers 2 160Gi 8 1Gi", "red-tools 100")
 
 	must(t, api.Delete(t.Context(), snapshot))
 	await.Until(t, "room for Ada", func() bool { return try(ada(), "researchers") == nil })

@@ -72,13 +72,15 @@ func noStorePolicy(t *testing.T) string {
 func cliLacksStore(t *testing.T, c *cluster) {
 	for _, command := range []string{
 		"grant ada --workspace app --target work", "grant ada --workspace app --size 1Gi --target copy --replace", "grant ada --snapshot deps --target work",
-		"snapshot ada copy", "diff ada copy", "export ada copy -o " + c.dir + "/changes.tar", "snapshot --workspace app", "fork app 1 ada",
+		"snapshot ada copy", "diff ada copy", "export ada copy -o " + c.dir + "/changes.tar", "snapshot --workspace app", "fork app ada",
+		"promote app", "pin app 1", "unpin app 1",
 		"save app", "rewind app 1", "drop-history app", "checkpoints app", "ls --workspace app", "cat a --snapshot deps", "diff --workspace app",
 	} {
 		c.run(t, ada(), 1, command, lacksStore, "hint: Ask an administrator")
 	}
 	for _, command := range []string{
-		"save earlier", "rewind earlier 1", "drop-history earlier --before 1", "checkpoints earlier", "fork earlier 1 ada --target fork", "delete workspace earlier",
+		"save earlier", "rewind earlier 1", "drop-history earlier --before 1", "checkpoints earlier",
+		"fork earlier ada --checkpoint 1 --target fork", "pin earlier 1", "delete workspace earlier",
 	} {
 		if out := c.run(t, user{}, 1, command, lacksStore); strings.Contains(out, "may still") {
 			t.Errorf("%s leaves its result open: %s", command, out)
@@ -89,9 +91,9 @@ func cliLacksStore(t *testing.T, c *cluster) {
 func goClientLacksStore(t *testing.T, c *cluster) {
 	ctx, api, p := t.Context(), c.clientset.CoreV1().RESTClient(), c.pod(t, "red", "ada")
 	workspace := v1alpha1.Mount{Target: "work", Workspace: &v1alpha1.WorkspaceSource{Name: "app", Template: &v1alpha1.WorkspaceTemplate{Empty: &v1alpha1.EmptySource{}}}}
-	fork := v1alpha1.Mount{Target: "work", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}
+	copied := v1alpha1.Mount{Target: "work", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}
 	var errs []error
-	for _, m := range []v1alpha1.Mount{workspace, fork} {
+	for _, m := range []v1alpha1.Mount{workspace, copied} {
 		_, err := mounts.NewMountBindings(api).Apply(ctx, mounts.NewBinding(mounts.PodRef{Namespace: "red", Name: p.Name, UID: p.UID}, v1alpha1.Access{}, m))
 		errs = append(errs, err)
 	}

@@ -126,7 +126,7 @@ func namespaceStorage(t *testing.T, c *cluster) {
 	for i := range 6 { // first, so that the controller prepares them at the same time
 		must(t, c.as(t, serviceAccount(i)).Create(t.Context(), workspaceOf(serviceAccount(i), "red")))
 	}
-	defer c.start(t, deployments.Items[0].Spec.Template.Spec, "--root="+t.TempDir(), "--exports-service=", "--namespace-stored=6Gi")()
+	defer c.start(t, deployments.Items[0].Spec.Template.Spec, "--root="+t.TempDir(), "--exports-service=", "--namespace-stored=14Gi")()
 	prepared, refused := map[string]int{}, 0
 	await.Until(t, "the controller's decisions", func() bool {
 		var all v1alpha1.WorkspaceList
@@ -135,7 +135,7 @@ func namespaceStorage(t *testing.T, c *cluster) {
 		for _, w := range all.Items {
 			if w.Prepared() {
 				prepared[w.Namespace]++
-			} else if strings.Contains(w.ReadyCondition().Message, "6Gi of the 6Gi that the chart's controller.namespaceLimits.stored allows") {
+			} else if strings.Contains(w.ReadyCondition().Message, "14Gi of the 14Gi that the chart's controller.namespaceLimits.stored allows") {
 				refused++
 			}
 		}

@@ -62,7 +62,7 @@ func TestSeveralTeams(t *testing.T) {
 	run("can-i lists and checks permissions", canI)
 	run("users grant and revoke their own mounts", grantAndRevoke)
 	run("editing or revoking a copy discards nothing", copies)
-	run("users fork only their own snapshots", snapshots)
+	run("users mount only their own snapshots", snapshots)
 	run("without a store, each call that needs one fails at once", withoutStore)
 	run("users discard only their own copies", othersCopies) // last, because it schedules a Pod
 }

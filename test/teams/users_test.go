@@ -66,6 +66,10 @@ func TestManyUsers(t *testing.T) {
 	f := newFleet(t)
 	t.Run("a listing has one user's workspaces", f.listsByUser)
 	t.Run("a grant sets the TTL", f.grantSetsTTL)
+	t.Run("only the owner forks, promotes and pins", f.onlyOwnersFork)
+	t.Run("forks stay within their user's limits", f.forksStayWithinLimits)
+	t.Run("an interrupted call leaves no fork", f.interruptedFork)
+	t.Run("the pin of an earlier object can be removed", f.unpinsAdoptedPin)
 	t.Run("an idle workspace is deleted, and comes back", f.expires)
 	t.Run("a deleted user leaves nothing", f.deletesAUser)
 	t.Run("idle workspaces cost nothing", f.staysIdle)
@@ -174,7 +178,7 @@ func newWorkspace(namespace, name string, owner v1alpha1.Access) *v1alpha1.Works
 
 // bindingOf returns a binding whose template creates or continues a workspace. It has no Pod.
 func bindingOf(w *v1alpha1.Workspace) *v1alpha1.MountBinding {
-	template := &v1alpha1.WorkspaceTemplate{Size: w.Spec.Size, IdleTTLSeconds: w.Spec.IdleTTLSeconds}
+	template := &v1alpha1.WorkspaceTemplate{Fork: w.Spec.Fork, Size: w.Spec.Size, IdleTTLSeconds: w.Spec.IdleTTLSeconds}
 	return &v1alpha1.MountBinding{
 		ObjectMeta: metav1.ObjectMeta{Namespace: w.Namespace, Name: w.Name},
 		Spec: v1alpha1.MountBindingSpec{

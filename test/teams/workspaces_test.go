@@ -41,7 +41,7 @@ func workspaces(t *testing.T, c *cluster) {
 	if !reflect.DeepEqual(w.Spec.Access, binding.Spec.Access) {
 		t.Errorf("the Workspace was created for %+v", w.Spec.Access)
 	}
-	if charged := w.StoredBytes(); charged != grant.StoreFactor*c.granted(t, p)[0].Size {
+	if charged := w.StoredBytes(); charged != (grant.StoreFactor+grant.DefaultHistoryFactor)*c.granted(t, p)[0].Size {
 		t.Errorf("the Workspace is charged %d bytes", charged)
 	}
 
