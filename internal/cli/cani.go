@@ -38,18 +38,19 @@ type permissions struct {
 
 // ruleSummary is one rule of a policy, for one user in one namespace.
 type ruleSummary struct {
-	Policy     string   `json:"policy"`
-	Verb       string   `json:"verb"`
-	Kind       string   `json:"kind"`
-	Source     string   `json:"source,omitempty"`
-	Modes      []string `json:"modes"`
-	AllowExec  bool     `json:"allow_exec"`
-	MaxSize    string   `json:"max_size,omitempty"`
-	Owners     []string `json:"owners,omitempty"`
-	Roles      []string `json:"roles,omitempty"`
-	Secrets    []string `json:"secrets,omitempty"`
-	Snapshots  []string `json:"snapshots,omitempty"`
-	Workspaces []string `json:"workspaces,omitempty"`
+	Policy           string   `json:"policy"`
+	Verb             string   `json:"verb"`
+	Kind             string   `json:"kind"`
+	Source           string   `json:"source,omitempty"`
+	Modes            []string `json:"modes"`
+	AllowExec        bool     `json:"allow_exec"`
+	MaxSize          string   `json:"max_size,omitempty"`
+	MaxHistoryBudget string   `json:"max_history_budget,omitempty"`
+	Owners           []string `json:"owners,omitempty"`
+	Roles            []string `json:"roles,omitempty"`
+	Secrets          []string `json:"secrets,omitempty"`
+	Snapshots        []string `json:"snapshots,omitempty"`
+	Workspaces       []string `json:"workspaces,omitempty"`
 }
 
 func newCanI() *cobra.Command {
@@ -229,6 +230,9 @@ func describeRules(policies []usablePolicy, namespace string) []ruleSummary {
 			if rule.MaxSize > 0 {
 				r.MaxSize = grant.FormatSize(rule.MaxSize)
 			}
+			if rule.MaxHistoryBudget > 0 {
+				r.MaxHistoryBudget = grant.FormatSize(rule.MaxHistoryBudget)
+			}
 			rules = append(rules, r)
 		}
 	}
@@ -262,6 +266,7 @@ func (r ruleSummary) limits() (limits []string) {
 		add("allowExec", "false")
 	}
 	add("maxSize", r.MaxSize)
+	add("maxHistoryBudget", r.MaxHistoryBudget)
 	add("owners", r.Owners...)
 	add("roles", r.Roles...)
 	add("secretNames", r.Secrets...)

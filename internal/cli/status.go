@@ -264,8 +264,8 @@ func describeWorkspace(t targetSummary) string {
 	} else if t.Temporary {
 		details = append(details, "temporary")
 	}
-	if len(t.Forks) > 0 {
-		details = append(details, cmdline.Plural(len(t.Forks), "fork", "forks"))
+	if t.Forks > 0 {
+		details = append(details, cmdline.Plural(t.Forks, "fork", "forks"))
 	}
 	if len(details) == 0 {
 		return refName(t.Workspace)

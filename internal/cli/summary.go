@@ -101,10 +101,10 @@ type targetSummary struct {
 	Digest       string `json:"digest,omitempty"` // of an image, from the agent
 	Code         string `json:"code,omitempty"`
 	Reason       string `json:"reason,omitempty"`
-	// Temporary, Parent and Forks come from the target's Workspace, and are set only in the status of one Pod.
-	Temporary bool     `json:"temporary,omitempty"`
-	Parent    string   `json:"parent,omitempty"`
-	Forks     []string `json:"forks,omitempty"`
+	// Temporary, Parent and the number of Forks come from the target's Workspace, and are set only in the status of one Pod.
+	Temporary bool   `json:"temporary,omitempty"`
+	Parent    string `json:"parent,omitempty"`
+	Forks     int    `json:"forks,omitempty"`
 	// ChangesLost is set if the target is a workspace that was resumed without some of its changes.
 	ChangesLost grant.Loss `json:"changes_lost,omitzero"`
 }
@@ -172,7 +172,7 @@ func addWorkspace(targets []targetSummary, w *v1alpha1.Workspace) {
 		if t := &targets[i]; t.Workspace == w.Ref() {
 			t.Temporary = w.Spec.IsTemporary()
 			t.Parent = w.Status.Parent.Name
-			t.Forks = w.Status.Forks
+			t.Forks = len(w.Status.Forks)
 		}
 	}
 }
