@@ -12,7 +12,7 @@ from cluster import GATEWAY, Cluster, Json, required, until
 from kubernetes.utils import parse_quantity
 
 NODE = "node-a"
-ROOT = "sha256:" + "1" * 64  # of its checkpoints and snapshots, which have no packs
+ROOT = "sha256:" + "1" * 64  # of its final saves, which have no packs
 UNKNOWN_COMMIT = "bad0" * 10
 
 
@@ -28,11 +28,25 @@ def read_head(directory: Path) -> Json:
     return dict(json.loads(files[-1].read_text().splitlines()[0]))
 
 
-def commit(directory: Path, head: Json) -> None:
-    """Writes a workspace's next record, as package records does."""
+def commit(directory: Path, head: Json) -> bool:
+    """Writes a workspace's next record, as package records does. Returns False if the controller has come first."""
     body = json.dumps(head | {"number": head["number"] + 1})
-    (directory / "partial").write_text(2 * f'{body}\n"sha256:{hashlib.sha256(body.encode()).hexdigest()}"\n')
-    (directory / "partial").rename(directory / "records" / f"{head['number'] + 1}.json")
+    partial = directory / f"partial-{secrets.token_hex(4)}"
+    partial.write_text(2 * f'{body}\n"sha256:{hashlib.sha256(body.encode()).hexdigest()}"\n')
+    try:
+        (directory / "records" / f"{head['number'] + 1}.json").hardlink_to(partial)
+    except FileExistsError:
+        return False
+    finally:
+        partial.unlink()
+    return True
+
+
+def store_files(directory: Path, files: dict[str, str | bytes]) -> None:
+    with tempfile.TemporaryDirectory() as content:
+        for name, data in files.items():
+            Path(content, name).write_bytes(data.encode() if isinstance(data, str) else data)
+        subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "store", content, directory], check=True)
 
 
 def workspace_directory(cluster: Cluster, name: str) -> Path:
@@ -40,13 +54,10 @@ def workspace_directory(cluster: Cluster, name: str) -> Path:
     return cluster.store / cluster.namespace / store_id
 
 
-def save_files(cluster: Cluster, workspace: str, **files: str) -> None:
+def save_files(cluster: Cluster, workspace: str, **files: str | bytes) -> None:
     """Adds a checkpoint with real content, whoever has the workspace, and waits until its status shows that."""
     directory = workspace_directory(cluster, workspace)
-    with tempfile.TemporaryDirectory() as content:
-        for name, text in files.items():
-            Path(content, name).write_text(text)
-        subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "store", content, directory], check=True)
+    store_files(directory, files)
     path = cluster.path("workspaces", workspace)
     number = read_head(directory)["checkpoints"][-1]["number"]
 
@@ -66,7 +77,7 @@ class Agent:
         self.pod: str = pod["metadata"]["name"]
         self.uid: str = pod["metadata"]["uid"]
         self.failures: dict[str, str] = {}  # the codes without their prefix, by target
-        self.snapshot_failure = ""
+        self.save_failure = ""  # the code, without its prefix, with which requested saves fail
         self.save_report: Json = {}  # while it is set, no workspace is saved
         self.can_grow = True  # whether an existing copy gets a larger size
         self.refusal = ""  # the reason with which rewinds and drops of history end; without one, they stay pending
@@ -125,24 +136,19 @@ class Agent:
                 "messages": dict.fromkeys(failed, "the node's details"),
                 "copies": list(self._copies.values()),
             }
-        requests = json.loads(annotations.get(f"{GATEWAY}-snapshot-requests", "{}"))
-        statuses = {ref: self._snapshot(entries[r["target"]]) for ref, r in requests.items() if r["target"] in entries}
-        if statuses:
-            reports["snapshot-status"] = statuses
         saves = json.loads(annotations.get(f"{GATEWAY}-save-requests", "{}"))
         open_copies = [copy for copy in self._copies.values() if "workspace" in copy]
         if open_copies:
             reports["workspace-reports"] = {c["id"]: self._describe(c, saves.get(c["id"])) for c in open_copies}
-        own = (f"{GATEWAY}-ready", f"{GATEWAY}-snapshot-status", f"{GATEWAY}-workspace-reports")
+        own = (f"{GATEWAY}-ready", f"{GATEWAY}-workspace-reports")
         others = {key: value for key, value in annotations.items() if key not in own}
         return others | {f"{GATEWAY}-{key}": json.dumps(value) for key, value in reports.items()}
 
     def _describe(self, copy: Json, request: Json | None) -> Json:
-        report: Json = {"workspace": copy["workspace"]} | self._last_save(copy) | self.save_report
+        report: Json = {"workspace": copy["workspace"]}
         if request and "number" in request and copy["mounted"]:
-            report["requested"] = {"number": request["number"], "uid": request.get("uid", "")}
-            if self.snapshot_failure:
-                report["requested"]["failure"] = self._snapshot({})
+            report["requested"] = {"number": request["number"], "uid": request.get("uid", "")} | self._save(copy)
+        report |= self._last_save(copy) | self.save_report
         if request and self.refusal:
             report |= self._refuse(self._directory(copy["workspace"]))
         return report
@@ -190,7 +196,10 @@ class Agent:
             head["takeovers"] = [{"number": head["number"] + 1, "from": head["writer"]}]
             copy["changes_lost"] = {"cause": "takeover", "saved_at": "2026-01-01T00:00:00Z"}
         writer = {"id": copy["id"], "node": NODE, "pod": self.pod, "pod_uid": self.uid}
-        commit(directory, head | {"writer": writer, "released": False, "used_at": datetime.now(UTC).isoformat()})
+        if not commit(
+            directory, head | {"writer": writer, "released": False, "used_at": datetime.now(UTC).isoformat()}
+        ):
+            return self._open(m, copy)
         copy["workspace"] = m["workspace"]
         return True
 
@@ -198,10 +207,13 @@ class Agent:
         head = read_head(directory := self._directory(copy["workspace"]))
         if head.get("writer", {}).get("id") == copy["id"]:
             checkpoint = {"number": head["number"] + 1, "root": ROOT, "saved_at": "2026-01-01T00:00:00Z"}
-            commit(directory, head | {"released": True, "checkpoints": head.get("checkpoints") or [checkpoint]})
+            if not commit(directory, head | {"released": True, "checkpoints": head.get("checkpoints") or [checkpoint]}):
+                self._release(copy)
 
-    def _snapshot(self, entry: Json) -> Json:
-        if self.snapshot_failure:
-            return {"code": f"NODE_MOUNT_GATEWAY_{self.snapshot_failure}", "message": "the node's details"}
-        base = {key: entry[key] for key in ("kind", "source", "revision") if key in entry}
-        return {"written": 7, "total": 7, "digest": ROOT, "base": base}
+    def _save(self, copy: Json) -> Json:
+        """Stores a first checkpoint, without files, and returns what the report of a requested save adds."""
+        if self.save_failure:
+            return {"failure": {"code": f"NODE_MOUNT_GATEWAY_{self.save_failure}", "message": "the node's details"}}
+        if not read_head(directory := self._directory(copy["workspace"])).get("checkpoints"):
+            store_files(directory, {})
+        return {}

@@ -12,6 +12,9 @@
 #   save       saves the workspace, with this note
 #   rewind     rewinds to the checkpoint that has had this note. "unknown" is a number that none has.
 #   fork       forks such a checkpoint, at the default target
+#   promote    promotes the case's fork
+#   pin, unpin such a checkpoint
+#   of         "fork" makes a deletion act on the case's fork
 #   snapshot   takes a snapshot of such a checkpoint
 #   drop       drops "all" of the history, or that before such a checkpoint
 #   do         something else: see ACTIONS
@@ -20,7 +23,7 @@
 #   fails      the reason; by default the action succeeds
 #   workspace  some of the Workspace's state: see World.state. null if there must be none.
 #   retained   the number of RetainedData with its name
-#   history    the kept checkpoints: their notes, "-" for none, or "back to NOTE" for the result of a rewind
+#   history    the kept checkpoints: their notes, "-" for none, "back to NOTE" after a rewind, or "promoted"
 #   snapshots  the number of MountSnapshots
 #   granted    the Pod's targets
 #   bindings   the number of MountBindings
@@ -179,21 +182,37 @@
     - {drop: all, history: [back to two]}
     - {rewind: one, fails: CheckpointNotFound}
 
-- name: forks of a checkpoint share a snapshot, which is dropped with it
+- name: a fork keeps its checkpoint and its parent, and is promoted
   steps:
     - {mount: {size: 32Mi}}
     - {do: work}
     - {unmount: work}
     - {save: one}
     - {do: work}
-    - {fork: unknown, fails: CheckpointNotFound, granted: [], snapshots: 0}
-    - {fork: one, granted: [work], snapshots: 1}
-    - {fork: one, granted: [work], snapshots: 1}
-    - {fork: one, pod: two, granted: [work], snapshots: 1}
-    - {fork: one, pod: three, user: service, fails: PolicyDenied, granted: [], snapshots: 1}
-    - {snapshot: one, snapshots: 2}
-    - {drop: all, snapshots: 1, granted: [work]}
-    - {fork: one, pod: three, fails: CheckpointNotFound, granted: [], snapshots: 1}
+    - {fork: one, granted: [work], snapshots: 0}
+    - {do: work in the fork}
+    - {drop: all, fails: CheckpointPinned}
+    - {delete: purge, fails: CheckpointPinned, workspace: {forks: 1}}
+    - {promote: fork, history: ["-", one, "-", promoted]}
+    - {rewind: one, history: ["-", one, "-", promoted, back to one]}
+    - {unmount: work}
+    - {delete: purge, of: fork}
+    - {snapshot: one, snapshots: 1}
+    - {drop: all, snapshots: 1}
+    - {fork: one, pod: two, fails: CheckpointNotFound, granted: []}
+
+- name: a pin keeps its checkpoint, and a refused pin is withdrawn
+  steps:
+    - {mount: {size: 32Mi}}
+    - {do: work}
+    - {unmount: work}
+    - {save: one}
+    - {do: work}
+    - {pin: one, workspace: {pins: 1}}
+    - {pin: unknown, fails: CheckpointNotFound, workspace: {pins: 1}}
+    - {drop: all, fails: CheckpointPinned}
+    - {unpin: one, workspace: {pins: 0}}
+    - {drop: all, history: ["-"]}
 
 - name: the history is set where a workspace is created or continued
   steps:
@@ -201,3 +220,5 @@
     - {mount: {size: 32Mi, keepLast: 5}, workspace: {keep: {keepLast: 5}}}
     - {mount: {keepDaily: 0}, workspace: {keep: {keepLast: 5, keepDaily: 0}, pod: one}}
     - {mount: {}, workspace: {keep: {keepLast: 5, keepDaily: 0}}}
+    - {mount: {budget: 48Mi}, workspace: {keep: {keepLast: 5, keepDaily: 0, budget: 48Mi}}}
+    - {mount: {temporary: true}, fails: WorkspaceConflict, granted: [work]}

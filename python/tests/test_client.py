@@ -25,7 +25,6 @@ from node_mounts import (
     Claim,
     Client,
     Empty,
-    Fork,
     Git,
     HeldError,
     Home,
@@ -34,14 +33,15 @@ from node_mounts import (
     Sandbox,
     Secret,
     SharedFolder,
-    Snapshot,
+    SnapshotCopy,
     TargetTakenError,
     Volume,
     WaitTimeoutError,
+    Workspace,
     _operations,
     _scope,
 )
-from node_mounts._api import owner_reference
+from node_mounts._api import Api, owner_reference
 from node_mounts._bindings import Binding
 from node_mounts._operations import Operations
 from node_mounts._sync import _Transport, run_blocking
@@ -50,6 +50,7 @@ from node_mounts.aio import AsyncClient
 HOME = Home("agent", "home/users/$(user)")
 KEYS = Secret("keys", "$(user)-keys")
 WORK = Empty("work")
+NOTES = Workspace("notes", size="256Mi", temporary=True)
 APP = Git("app", URL, "a" * 40, size="1.5Gi")
 BROKEN = replace(APP, ref=UNKNOWN_COMMIT)
 
@@ -89,7 +90,7 @@ def test_the_api_server_accepts_every_source_with_all_its_arguments(cluster: Clu
         Volume("i", "i", "path"),
         Image("j", "python:3", size="1.5Gi"),
         Empty("k"),
-        Fork("l", "l", size="1Gi", secret_name="l"),
+        SnapshotCopy("l", "l", size="1Gi", secret_name="l"),
     ]
     spec = {"pods": {"name": "pod"}, "mounts": [source.to_dict() for source in sources]}
     o = {"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "MountBinding", "metadata": {"name": "all"}}
@@ -252,7 +253,9 @@ def test_every_call_survives_lost_responses(served: Cluster, pod: str) -> None:
     run_blocking(call().mount(pod, [WORK], None))
     run_blocking(call().mount(pod, [WORK, APP], None))
     assert served.requests() == [["work", "app"]]
-    snapshot = run_blocking(call().snapshots.of_copy(pod, "work", None, None, None))
+    run_blocking(call().mount(pod, [NOTES], None))
+    snapshot = run_blocking(call().snapshot(pod, "notes", None, None, None))
+    run_blocking(call().unmount(pod, ["notes"], None))
     assert len(served.objects("mountsnapshots")) == 1
     run_blocking(call().snapshots.delete(snapshot, retain=False))
     run_blocking(call().reset(pod, "work", None))
@@ -364,35 +367,40 @@ def test_a_branch_that_could_not_be_fetched_is_resolved_again(
     assert mounts.mount(agent.pod, Git("app", URL), user="ada").commits == {"app": second}
 
 
-def test_a_fork_needs_no_size_and_outlives_its_snapshot(served: Cluster, either: Client, pod: str) -> None:
-    either.mount(pod, replace(WORK, size="256Mi"), user="ada")
-    snapshot = either.snapshot(pod, "work", name="deps", ttl=timedelta(hours=1), user="ada")
-    assert snapshot == Snapshot("deps", NAMESPACE, "work", 7)
+def test_a_copy_needs_no_size_and_outlives_its_snapshot(served: Cluster, either: Client, pod: str) -> None:
+    either.mount(pod, NOTES, user="ada")
+    snapshot = either.snapshot(pod, "notes", name="deps", ttl=timedelta(hours=1), user="ada")
+    assert (snapshot.name, snapshot.namespace) == ("deps", NAMESPACE)
     with pytest.warns(UserWarning, match="may lack later changes"):
-        assert either.snapshot(pod, "work", name="deps", user="ada") == snapshot
+        assert either.snapshot(pod, "notes", name="deps", user="ada") == snapshot
     with Agent(served, served.add_pod()) as second:
-        assert either.fork("deps", second.pod, user="ada").targets == ("work",)
+        either.mount(second.pod, SnapshotCopy("work", "deps"), user="ada")
         assert second.granted()["work"]["size"] == "256Mi"
         for _ in range(2):
             either.delete_snapshot("deps")
         assert served.objects("mountsnapshots") == []
-        either.fork(snapshot, second.pod, user="ada")
+        either.mount(second.pod, SnapshotCopy("work", "deps"), user="ada")
 
 
 def test_a_snapshot_continues_after_a_timeout_and_frees_its_name_after_a_failure(
     served: Cluster, mounts: Client, agent: Agent
 ) -> None:
-    mounts.mount(agent.pod, WORK, user="ada")
-    agent.snapshot_failure = "NO_SPACE"
+    name = mounts.mount(agent.pod, NOTES, user="ada").workspaces["notes"]
+    saved = mounts.save_workspace(name)
     with pytest.raises(MountError):
-        mounts.snapshot(agent.pod, "work", name="deps", user="ada")
-    agent.snapshot_failure, agent.paused = "", True
-    with pytest.raises(WaitTimeoutError, match="continues, with name='deps'"):
-        mounts.snapshot(agent.pod, "work", name="deps", user="ada", timeout=0)
+        mounts.snapshot_workspace(name, checkpoint=1000, name="slow", user="ada")
+    until(lambda: not served.objects("mountsnapshots"))
+
+    async def time_out(_api: Api, _resource: object, o: Json, _done: object) -> Json:
+        return o
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Api, "watch", time_out)
+        with pytest.raises(WaitTimeoutError, match="continues, with name='slow'"):
+            mounts.snapshot_workspace(name, checkpoint=saved, name="slow", user="ada")
     [started] = served.objects("mountsnapshots")
-    agent.paused = False
     with pytest.warns(UserWarning, match="exists"):
-        mounts.snapshot(agent.pod, "work", name="deps", user="ada")
+        mounts.snapshot_workspace(name, checkpoint=saved, name="slow", user="ada")
     assert served.objects("mountsnapshots")[0]["metadata"]["uid"] == started["metadata"]["uid"]
 
 
@@ -401,11 +409,11 @@ def test_a_services_mounts_follow_the_claim_of_a_sandbox(served: Cluster, mounts
     sandbox = SimpleNamespace(claim_name=claim["name"], namespace=NAMESPACE)
     labels = {"agents.x-k8s.io/claim-uid": claim["uid"]}
     with Agent(served, served.add_pod(name=claim["name"], labels=labels, ownerReferences=[owner])):
-        with mounts.mount(sandbox, WORK, user="ada"):
+        with mounts.mount(sandbox, WORK, NOTES, user="ada"):
             [o] = served.objects()
             assert o["spec"]["pods"] == {"sandboxClaim": claim["name"]}
             assert o["metadata"]["ownerReferences"][0]["uid"] == claim["uid"]
-            mounts.snapshot(sandbox, "work", user="ada")
+            mounts.snapshot(sandbox, "notes", user="ada")
             sandbox.claim_name = None  # terminated
         assert len(mounts.discard(Claim(claim["name"], NAMESPACE), "work", user="ada")) == 1
 
@@ -414,7 +422,7 @@ def test_a_claim_does_not_lead_to_a_pod_that_it_does_not_own(served: Cluster, mo
     claim, _ = add_claim(served)
     served.add_pod(name=claim["name"])
     with pytest.raises(ApiError, match="does not belong to the SandboxClaim"):
-        mounts.snapshot(Claim(claim["name"], NAMESPACE), "app")
+        mounts.copies(Claim(claim["name"], NAMESPACE))
 
 
 @pytest.mark.parametrize("kind", ["sync", "async"])

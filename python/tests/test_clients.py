@@ -24,9 +24,13 @@ from node_mounts import Checkpoint, Claim, Client, Home, NodeMountsError, Worksp
 
 POLICY = "assistants"
 HOME = "home/users/$(user)"
-HISTORY_ACTIONS = ("save", "rewind", "fork", "snapshot", "drop")
+HISTORY_ACTIONS = ("save", "rewind", "fork", "promote", "pin", "unpin", "snapshot", "drop")
 # The fields of a template's history, each with its flag and its argument.
-KEEP = {"keepLast": ("--keep-last", "keep_last"), "keepDaily": ("--keep-daily", "keep_daily")}
+KEEP = {
+    "keepLast": ("--keep-last", "keep_last"),
+    "keepDaily": ("--keep-daily", "keep_daily"),
+    "budget": ("--history-budget", "history_budget"),
+}
 
 
 @dataclass
@@ -55,7 +59,13 @@ class World:
     def kubeconfig(self, step: Json) -> str:
         return self.cluster.kubeconfig_of(step.get("user", "ada"))
 
+    @property
+    def fork(self) -> str:
+        return self.name + "-fork"
+
     def name_in(self, step: Json) -> str:
+        if step.get("of") == "fork":
+            return self.fork
         return self.name + "-typo" if step.get("typo") else self.name
 
     @property
@@ -81,6 +91,8 @@ class World:
             "saved": "savedAt" in o["status"],
             "adopted": "adopted" in o["status"],
             "keep": o["spec"].get("history"),
+            "pins": len(o["spec"].get("pins", [])),
+            "forks": len(o["status"].get("forks", [])),
         }
 
     def checkpoints(self) -> list[Json]:
@@ -94,7 +106,9 @@ class World:
     def history(self) -> list[str]:
         kept = self.checkpoints()
         rewinds = {c["number"]: f"back to {note}" for note, c in self.noted.items()}
-        return [c.get("note") or rewinds.get(c.get("rewound_to"), "-") for c in kept]
+        return [
+            "promoted" if "promoted_from" in c else c.get("note") or rewinds.get(c.get("rewound_to"), "-") for c in kept
+        ]
 
     def retained(self) -> list[Json]:
         return [o for o in self.cluster.objects("retaineddata") if o["data"]["name"] == self.name]
@@ -122,8 +136,13 @@ def work(w: World) -> None:
     save_files(w.cluster, w.name, notes=secrets.token_hex())
 
 
+def work_in_fork(w: World) -> None:
+    save_files(w.cluster, w.fork, fix=secrets.token_hex())
+
+
 ACTIONS = {
     "work": work,
+    "work in the fork": work_in_fork,
     "delete the workspace": delete_workspace,
     "remove git": remove_git,
     "move the branch": move_branch,
@@ -153,12 +172,16 @@ def history_action(step: Json) -> tuple[str, str] | None:
 def history_arguments(w: World, step: Json, action: str, note: str) -> list[str]:
     if action == "save":
         return ["save", w.name, f"--note={note}"]
+    if action == "promote":
+        return ["promote", w.fork]
     if note == "all":
         return ["drop-history", w.name]
     number = str(w.checkpoint(note)["number"])
     return {
         "rewind": ["rewind", w.name, number],
-        "fork": ["fork", w.name, number, w.agent(step).pod],
+        "fork": ["fork", w.name, w.agent(step).pod, f"--checkpoint={number}", f"--name={w.fork}"],
+        "pin": ["pin", w.name, number],
+        "unpin": ["unpin", w.name, number],
         "snapshot": ["snapshot", "--workspace", w.name, f"--checkpoint={number}"],
         "drop": ["drop-history", w.name, f"--before={number}"],
     }[action]
@@ -169,11 +192,11 @@ def cli(w: World, step: Json) -> str | None:
         return run_program("NODE_MOUNTS_CLI", w, step, command, w.agent(step).pod, *args, "--wait", "--timeout=2m")
 
     if action := history_action(step):
-        policy = [f"--policy={POLICY}"] if action[0] in ("fork", "snapshot") else []
+        policy = [f"--policy={POLICY}"] if action[0] == "snapshot" else []
         return run_program("NODE_MOUNTS_CLI", w, step, *history_arguments(w, step, *action), *policy)
     if "delete" in step:
         retain = ["--retain"] if step["delete"] == "retain" else []
-        return run_program("NODE_MOUNTS_CLI", w, step, "delete", "workspace", w.name, *retain)
+        return run_program("NODE_MOUNTS_CLI", w, step, "delete", "workspace", w.name_in(step), *retain)
     if "purge" in step:
         return run_program("NODE_MOUNTS_CLI", w, step, "retained", "purge", w.name)
     if "unmount" in step:
@@ -181,7 +204,7 @@ def cli(w: World, step: Json) -> str | None:
     for target in step.get("with", []):
         assert run("grant", f"--policy={POLICY}", f"--source={HOME}", f"--target={target}") is None
     template = step["mount"]
-    flags = [f"--{key}={template[key]}" for key in ("size", "snapshot") if key in template]
+    flags = [f"--{key}={template[key]}" for key in ("size", "snapshot", "temporary") if key in template]
     flags += [f"{flag}={template[key]}" for key, (flag, _) in KEEP.items() if key in template]
     if ref := w.ref(template):
         flags += ["--kind=git", f"--source={URL}", f"--revision={ref}"]
@@ -195,11 +218,18 @@ def go(w: World, step: Json) -> str | None:
     access = {"policy": POLICY, "author": author}
     if action := history_action(step):
         name, note = action
-        number = 0 if name == "save" or note == "all" else w.checkpoint(note)["number"]
-        call = {"action": name, "note": note, "number": number, "pod": w.agent(step).pod, "access": access}
+        number = 0 if name in ("save", "promote") or note == "all" else w.checkpoint(note)["number"]
+        call = {
+            "action": name,
+            "note": note,
+            "number": number,
+            "pod": w.agent(step).pod,
+            "fork": w.fork,
+            "access": access,
+        }
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "change", w.name, json.dumps(call))
     if "delete" in step:
-        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "delete", w.name, step["delete"])
+        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "delete", w.name_in(step), step["delete"])
     if "purge" in step:
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "purge", w.name)
     pod = w.agent(step).pod
@@ -207,6 +237,7 @@ def go(w: World, step: Json) -> str | None:
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "unmount", pod, step["unmount"])
     given = step["mount"]
     template: Json = {"size": given.get("size"), "history": {key: given[key] for key in KEEP if key in given}}
+    template["temporary"] = given.get("temporary")
     if ref := w.ref(given):
         template["git"] = {"url": URL, "commit": ref}
     if "snapshot" in given:
@@ -223,6 +254,9 @@ def change_history(client: Client, w: World, pod: str, action: str, note: str) -
     if action == "save":
         client.save_workspace(w.name, note=note)
         return
+    if action == "promote":
+        client.promote(w.name, w.fork)
+        return
     if note == "all":
         client.drop_history(w.name)
         return
@@ -230,7 +264,9 @@ def change_history(client: Client, w: World, pod: str, action: str, note: str) -
     checkpoint = Checkpoint(w.name, NAMESPACE, stored["number"], stored["root"], datetime.now(UTC), note, 0, None)
     calls: dict[str, Callable[[], object]] = {
         "rewind": lambda: client.rewind(w.name, checkpoint),
-        "fork": lambda: client.fork(checkpoint, pod),
+        "fork": lambda: client.fork(checkpoint, pod, name=w.fork),
+        "pin": lambda: client.pin(w.name, checkpoint),
+        "unpin": lambda: client.unpin(w.name, checkpoint),
         "snapshot": lambda: client.snapshot_workspace(w.name, checkpoint=checkpoint),
         "drop": lambda: client.drop_history(w.name, before=checkpoint),
     }
@@ -246,7 +282,7 @@ def python(w: World, step: Json) -> str | None:
             change_history(client, w, pod, *action)
             return None
         if "delete" in step:
-            client.delete_workspace(w.name, retain=step["delete"] == "retain")
+            client.delete_workspace(w.name_in(step), retain=step["delete"] == "retain")
             return None
         if "purge" in step:
             client.purge(next(data for data in client.retained() if data.name == w.name))
@@ -255,7 +291,7 @@ def python(w: World, step: Json) -> str | None:
             assert client.unmount(destination, step["unmount"]) == [step["unmount"]]
             return None
         template = step["mount"]
-        options = {key: template[key] for key in ("size", "snapshot", "empty") if key in template}
+        options = {key: template[key] for key in ("size", "snapshot", "empty", "temporary") if key in template}
         options |= {argument: template[key] for key, (_, argument) in KEEP.items() if key in template}
         if ref := w.ref(template):
             options |= {"git": URL, "ref": ref}

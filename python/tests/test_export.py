@@ -2,15 +2,14 @@ import asyncio
 import errno
 import io
 import os
-import subprocess
 import tarfile
 from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from agent import Agent
-from cluster import NAMESPACE, Cluster, required
+from agent import Agent, save_files
+from cluster import NAMESPACE, Cluster
 from kubernetes import config
 from kubernetes_asyncio import config as async_config
 
@@ -18,11 +17,11 @@ from node_mounts import (
     ApiError,
     Change,
     Client,
-    Empty,
     InvalidArgumentError,
     MountError,
     PolicyDeniedError,
     Snapshot,
+    Workspace,
     _export,
 )
 from node_mounts._errors import api_error
@@ -35,19 +34,10 @@ FILES = {b".git": b"gitdir: elsewhere", b"a b&c": b"text", b"large": LARGE, b"\x
 
 
 @pytest.fixture
-def snapshot(mounts: Client, agent: Agent, served: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Snapshot:
-    """The fake agent stores nothing, so this adds FILES to its snapshot afterwards."""
-    mounts.mount(agent.pod, Empty("work"), user="ada")
-    snapshot = mounts.snapshot(agent.pod, "work", user="ada")
-    files = tmp_path_factory.mktemp("files")
-    for name, data in FILES.items():
-        (files / os.fsdecode(name)).write_bytes(data)
-    path = served.path("mountsnapshots", snapshot.name)
-    o = served.call("GET", path)
-    command = [required("NODE_MOUNTS_GO_CLIENT"), "store", files, served.store / NAMESPACE / o["status"]["storeID"]]
-    o["status"]["digest"] = subprocess.check_output(list(map(str, command)), text=True).strip()
-    served.call("PUT", path + "/status", o)
-    return snapshot
+def snapshot(mounts: Client, agent: Agent, served: Cluster) -> Snapshot:
+    name = mounts.mount(agent.pod, Workspace("work", temporary=True), user="ada").workspaces["work"]
+    save_files(served, name, **{os.fsdecode(path): data for path, data in FILES.items()})
+    return mounts.snapshot(agent.pod, "work", user="ada")
 
 
 def test_changes_are_listed_and_exported(either: Client, snapshot: Snapshot, served: Cluster, tmp_path: Path) -> None:

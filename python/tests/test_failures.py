@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,10 +18,11 @@ from agent import Agent, read_head, workspace_directory
 from cluster import GUIDE, NAMESPACE, Cluster, until
 from kubernetes import config
 from repository import URL, Repository
-from test_client import APP, BROKEN, HOME, KEYS, WORK
+from test_client import APP, BROKEN, HOME, KEYS, NOTES, WORK
 
 import node_mounts
 from node_mounts import (
+    Checkpoint,
     Claim,
     Client,
     Empty,
@@ -32,7 +33,7 @@ from node_mounts import (
     NodeMountsError,
     Root,
     Secret,
-    Snapshot,
+    SnapshotCopy,
     Workspace,
     _operations,
     _scope,
@@ -98,13 +99,19 @@ def node_fails(code: str) -> Callable[[World], object]:
 
 
 def snapshot_fails(w: World) -> None:
-    w.agent.snapshot_failure = "SNAPSHOT_FAILED"
-    w.mount(WORK).snapshot(w.pod, "work", user="ada")
+    w.mount(w.workspace()).unmount(w.pod, "work")  # the fake agent's final save has no packs
+    w.client.snapshot_workspace(w.name, user="ada")
 
 
 def snapshot_name_is_taken(w: World) -> None:
-    w.mount(WORK, APP).snapshot(w.pod, "work", name="deps", user="ada")
-    w.client.snapshot(w.pod, "app", name="deps", user="ada")
+    w.mount(w.workspace(), NOTES).snapshot(w.pod, "work", name="taken", user="ada")
+    w.client.snapshot(w.pod, "notes", name="taken", user="ada")
+
+
+def parent_is_deleted(w: World) -> None:
+    w.mount(w.workspace()).fork(w.name, w.pod, target="fork", user="ada")
+    until(lambda: w.client.workspace(w.name).forks)
+    w.client.delete_workspace(w.name)
 
 
 def unmount_is_held(w: World) -> None:
@@ -156,7 +163,7 @@ def workspace_is_being_deleted(w: World) -> None:
 
 
 def save_fails(w: World) -> None:
-    w.agent.snapshot_failure = "SAVE_FAILED"
+    w.agent.save_failure = "SAVE_FAILED"
     w.mount(w.workspace()).save_workspace(w.name)
 
 
@@ -247,10 +254,16 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (lambda w: w.mount(KEYS, user="bob"), "MountError SecretRefused", "keys: .*bob-keys", "mountable=true"),
     (lambda w: w.mount(BROKEN), "MountError MountFailed", "app: the node's details", "Correct the source, and repeat"),
     (node_fails("UNSUPPORTED_KIND"), "MountError KindDisabled", "work: the node's details", "administrator"),
-    (lambda w: w.client.snapshot(w.pod, "wrok"), "MountError CopyNotFound", "wrok: ", "copy_on_write=True"),
-    (lambda w: w.mount(WORK).snapshot(w.pod, "work"), "MountError CopyNotFound", "work: ", "user="),
+    (
+        lambda w: w.mount(WORK).snapshot(w.pod, "work", user="ada"),
+        "NotAWorkspaceError NotAWorkspace",
+        "work: ",
+        "temporary=True",
+    ),
+    (lambda w: w.mount(NOTES).snapshot(w.pod, "notes"), "NotAWorkspaceError NotAWorkspace", "notes: .*this user", ""),
+    (parent_is_deleted, "CheckpointPinnedError CheckpointPinned", ".*: fork-", r"delete_workspace\(\)"),
     (lambda w: w.mount(HOME).reset(w.pod, "agent", user="ada"), "MountError CopyNotFound", "agent: no call", "Empty"),
-    (snapshot_fails, "MountError SnapshotFailed", "work: .*the node's details", r"snapshot\(\) again"),
+    (snapshot_fails, "MountError SnapshotFailed", ".*checkpoint", r"snapshot\(\) again"),
     (lambda w: w.client.workspace("typo"), "MountError WorkspaceNotFound", ".*no workspace 'typo'", "Correct the name"),
     (workspace_is_being_deleted, "MountError Terminating", "work: .* is being deleted", r"unmount\(\)"),
     (save_fails, "MountError SaveFailed", "the node's details", r"save_workspace\(\)"),
@@ -296,13 +309,7 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
         "work/a: ",
         "another target",
     ),
-    (
-        lambda w: w.client.fork("typo", w.pod),
-        "SnapshotNotFoundError SnapshotNotFound",
-        ".*no snapshot 'typo'",
-        "Correct the name",
-    ),
-    (lambda w: w.client.fork("typo", w.pod, target="t"), "SnapshotNotFoundError SnapshotNotFound", "t: .*typo", "ttl"),
+    (lambda w: w.mount(SnapshotCopy("t", "typo")), "SnapshotNotFoundError SnapshotNotFound", "t: .*typo", "ttl"),
     (node_fails("LIMIT_EXCEEDED"), "LimitExceededError LimitExceeded", "work: the node's details", r"discard\(\)"),
     (node_fails("NO_SPACE"), "NoSpaceError NoSpace", "work: the node's details", r"smaller size=.*discard\(\)"),
     (unmount_is_held, "HeldError Held", "work: the node's details", "Stop the process"),
@@ -344,7 +351,12 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     ),
     (as_user("stranger"), "ApiError Forbidden", '.*"stranger" cannot', "node-mounts-service.*delegate"),
     (as_user("expired"), "ApiError Unauthorized", "Unauthorized", "Log in"),
-    (snapshot_name_is_taken, "ApiError NameTaken", "the snapshot 'deps' exists", r"another name=.*delete_snapshot\(\)"),
+    (
+        snapshot_name_is_taken,
+        "ApiError NameTaken",
+        "the snapshot 'taken' exists",
+        r"another name=.*delete_snapshot\(\)",
+    ),
     (no_kubeconfig, "ApiError NoConfiguration", "there is no service account and no kubeconfig", "Set KUBECONFIG"),
     (not_installed, "ApiError NotInstalled", "the cluster lacks", "controller.enabled"),
     (server_is_unreachable, "ApiError Unavailable", ".*refused", "Check the connection"),
@@ -382,6 +394,7 @@ def test_every_reason_has_a_remedy_and_an_unknown_one_asks_for_an_upgrade() -> N
 
 TERMINATED = SimpleNamespace(claim_name=None, namespace=NAMESPACE)
 WRONG: Any = 3
+ELSEWHERE = Checkpoint("a", "other", 1, "sha256:" + "0" * 64, datetime.now(UTC), None, 0, None)
 
 # The call, the argument, and a pattern for the text.
 INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
@@ -414,16 +427,19 @@ INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
     (lambda w: w.client.mount(TERMINATED, WORK), "into", "has been terminated"),
     (lambda w: w.client.unmount(w.pod), "targets", "the call has no targets"),
     (lambda w: w.client.discard(w.pod), "copies", r"one of copies\(\)"),
-    (lambda w: w.client.snapshot(w.pod, "a", name="Deps"), "name", "lowercase"),
-    (lambda w: w.client.snapshot(w.pod, "/a"), "target", "one to three names"),
-    (lambda w: w.client.snapshot(w.pod, "a", ttl=WRONG), "ttl", "timedelta"),
-    (lambda w: w.client.snapshot(w.pod, "a", ttl=timedelta(0)), "ttl", "greater than or equal to 1"),
-    (lambda w: w.client.fork(Snapshot("a", "other", "a", 1), w.pod), "snapshot", "its own namespace"),
+    (lambda w: w.client.snapshot_workspace("a", checkpoint=1, name="Deps"), "name", "lowercase"),
+    (lambda w: w.client.snapshot_workspace("a", ttl=WRONG), "ttl", "timedelta"),
+    (lambda w: w.client.snapshot_workspace("a", checkpoint=1, ttl=timedelta(0)), "ttl", "greater than or equal to 1"),
+    (lambda w: w.client.fork(ELSEWHERE, w.pod, target="a"), None, "its own namespace"),
+    (lambda w: w.mount(Workspace("a", size="1Gi")), "name", "temporary=True"),
+    (lambda w: w.mount(w.workspace(fork="parent")), "fork", "must be a Checkpoint"),
+    (lambda w: w.mount(w.workspace(history_budget=100)), "history_budget", "from 1Mi to 64Ti"),
+    (lambda w: w.mount(Root(temporary=True)), "image", "temporary= needs its image"),
     (lambda w: w.mount(Root()), "image", "an image or a snapshot"),
     (lambda w: w.mount(Root("ada-env", size="1Gi")), "image", "needs its image or snapshot too"),
     (lambda w: w.mount(Root(image="python", snapshot="deps")), None, "either an image or a snapshot"),
     (lambda w: w.mount(Root("ada-env", git=URL)), "git", "a writable copy of an image"),
-    (lambda w: w.mount(Root(image="python", keep_last=3)), "keep_last", "only a root with a name"),
+    (lambda w: w.mount(Root(image="python", keep_last=3)), "keep_last", "only a workspace has"),
     (lambda w: w.mount(Root("python:3.13")), "name", "image="),
 ]
 

@@ -1,13 +1,14 @@
-"""Saves, rewinds, drops and forks. The fake agent never rewinds, so the rewind of a mounted workspace stays pending."""
+"""Saves, rewinds, pins, drops and forks. The fake agent never rewinds, so a mounted workspace's rewind is pending."""
 
 import asyncio
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any, cast
 
 import pytest
-from agent import Agent, read_head, save_files, workspace_directory
+from agent import commit, read_head, save_files, workspace_directory
 from cluster import NAMESPACE, Cluster, Json, until
 from kubernetes_asyncio import config as async_config
 
@@ -16,11 +17,11 @@ from node_mounts import (
     CheckpointNotFoundError,
     Client,
     InvalidArgumentError,
-    MountError,
     PolicyDeniedError,
     Remains,
     WaitTimeoutError,
     Workspace,
+    WorkspaceWarning,
     _api,
     _errors,
     _sync,
@@ -65,7 +66,7 @@ def test_a_rewind_returns_what_undoes_it(either: Client, first: Checkpoint) -> N
         either.rewind(name, first)
 
 
-def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: Checkpoint) -> None:
+def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, pod: str, first: Checkpoint) -> None:
     name = first.workspace
     before = head(served, first)["checkpoints"]
     other_content = replace(first, digest="sha256:" + "f" * 64)
@@ -79,7 +80,7 @@ def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: 
             mounts.rewind(name, wrong)
         with pytest.raises(InvalidArgumentError):
             mounts.drop_history(name, before=wrong)
-    with pytest.raises(InvalidArgumentError, match="Pass a Checkpoint"):
+    with pytest.raises(InvalidArgumentError, match="NAMESPACE/NAME"):
         mounts.fork(cast(Any, first.number), "pod")
     for note in ("private\nlines", "private" + "é" * 97):
         with pytest.raises(InvalidArgumentError, match="200 bytes") as raised:
@@ -89,6 +90,10 @@ def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: 
         mounts.rewind(name, first, user="bob")
     with pytest.raises(PolicyDeniedError):
         mounts.drop_history(name, before=first, user="bob")
+    with pytest.raises(PolicyDeniedError):
+        mounts.pin(name, first, user="bob")
+    with pytest.raises(PolicyDeniedError):
+        mounts.fork(first, pod, user="bob")
     assert head(served, first)["checkpoints"] == before
 
 
@@ -143,31 +148,49 @@ def test_a_cancelled_task_cancels_its_rewind(served: Cluster, mounts: Client, po
     assert mounts.save_workspace(first.workspace).digest != first.digest
 
 
-def test_concurrent_forks_share_a_snapshot_that_outlasts_each_call(
-    served: Cluster, mounts: Client, pod: str, first: Checkpoint, pool: ThreadPoolExecutor
-) -> None:
-    list(pool.map(lambda i: mounts.fork(first, pod, target=f"fork{i}", user="ada"), range(4)))
-    (snapshot,) = served.objects("mountsnapshots")
-    assert 600 < snapshot["spec"]["ttlSeconds"] <= 900
-    assert mounts.fork(first, pod, user="ada", timeout=3000).targets == ("work",)
-    (snapshot,) = served.objects("mountsnapshots")
-    assert snapshot["spec"]["ttlSeconds"] > 3000
+def test_a_promotion_returns_what_undoes_it(served: Cluster, either: Client, pod: str, first: Checkpoint) -> None:
+    name = first.workspace
+    fork = either.fork(first, pod, user="ada", history_budget="8Mi").workspaces["work"]
+    assert either.fork(first, pod, user="ada").workspaces == {"work": fork}
+    status = either.workspace(fork)
+    assert (status.temporary, status.parent, status.history_budget_bytes) == (True, name, 8 << 20)
+    with pytest.raises(InvalidArgumentError, match="never retained"):
+        either.delete_workspace(fork, retain=True)
+    save_files(served, fork, fix="fixed")
+    assert [change.path for change in either.diff(workspace=fork, user="ada")] == ["fix"]
 
-    snapshot["spec"]["ttlSeconds"] = 1
-    served.call("PUT", served.path("mountsnapshots", snapshot["metadata"]["name"]), snapshot)
-    until(lambda: not served.objects("mountsnapshots"))
-    assert len(mounts.copies(pod, user="ada")) == 5
-    mounts.fork(first, pod, user="ada")
-    assert not [data for data in mounts.retained() if data.name == snapshot["metadata"]["name"]]
+    promoted = either.promote(name, fork, user="ada")
+    assert promoted.checkpoint.promoted_from == fork
+    assert [either.read(path, workspace=name, user="ada") for path in ("notes", "fix")] == [b"first", b"fixed"]
+    either.rewind(name, promoted.previous)
+    assert either.read("notes", workspace=name, user="ada") == b"second"
 
 
-def test_a_fork_refuses_another_snapshot_with_its_name(
-    served: Cluster, either: Client, agent: Agent, first: Checkpoint
-) -> None:
-    either.fork(first, agent.pod, user="ada")
-    name = served.objects("mountsnapshots")[0]["metadata"]["name"]
-    either.delete_snapshot(name)
-    either.snapshot_workspace(first.workspace, name=name, user="ada")
-    with pytest.raises(MountError, match="another checkpoint or user"):
-        either.fork(first, agent.pod, target="other", user="ada")
-    assert list(agent.granted()) == ["work"]
+def test_a_pin_is_listed_and_can_be_removed_after_an_adoption(either: Client, pod: str, first: Checkpoint) -> None:
+    name = first.workspace
+    other_content = replace(first, digest="sha256:" + "f" * 64)
+    for _ in range(2):
+        with pytest.raises(CheckpointNotFoundError):
+            either.pin(name, other_content)
+        either.pin(name, first, user="ada")
+    assert [c for c in either.checkpoints(name, user="ada") if c.pinned] == [first]
+
+    either.delete_workspace(name, retain=True)
+    until(lambda: name in [data.name for data in either.retained(user="ada")])
+    either.mount(pod, Workspace("work", name, size="32Mi"), user="ada")
+    assert either.workspace(name).pinned == (first.number,)
+    either.unpin(name, first.number)
+    assert not any(c.pinned for c in either.checkpoints(name, user="ada"))
+
+
+def test_a_save_warns_only_of_recent_drops_for_space(served: Cluster, mounts: Client, first: Checkpoint) -> None:
+    def drop_and_save(count: int, at: str) -> None:
+        directory = workspace_directory(served, first.workspace)
+        until(lambda: commit(directory, read_head(directory) | {"dropped": {"count": count, "time": at}}))
+        save_files(served, first.workspace, notes=at)
+        mounts.save_workspace(first.workspace)
+
+    drop_and_save(1, "2020-01-01T00:00:00Z")
+    with pytest.warns(WorkspaceWarning, match="(?s)CheckpointsDropped.*2 in all.*history_budget="):
+        drop_and_save(2, datetime.now(UTC).isoformat())
+    assert mounts.workspace(first.workspace).dropped_checkpoints == 2

@@ -11,7 +11,7 @@ import yaml
 from cluster import REPOSITORY, Cluster, required, until
 from test_hub_volumes import POLICIES
 
-from node_mounts import Checkpoint, Client, MountError, Snapshot, Workspace
+from node_mounts import Checkpoint, Client, MountError, SnapshotCopy, Workspace
 
 
 @pytest.fixture(scope="module")
@@ -55,8 +55,8 @@ def test_each_call_fails_at_once_and_leaves_nothing(storeless: Cluster, either: 
         lambda: either.mount(pod, Workspace("work", "app"), user="ada"),
         lambda: either.snapshot(pod, "work", user="ada"),
         lambda: either.snapshot_workspace(app, user="ada"),
-        lambda: either.fork(deps, pod, user="ada"),
-        lambda: either.fork(Snapshot("deps", namespace, "work", 0), pod, user="ada"),
+        lambda: either.fork(app, pod, user="ada"),
+        lambda: either.mount(pod, SnapshotCopy("work", "deps"), user="ada"),
         lambda: either.fork(checkpoint, pod, user="ada"),
         lambda: either.workspace(app),
         lambda: either.save_workspace(app),
@@ -67,6 +67,8 @@ def test_each_call_fails_at_once_and_leaves_nothing(storeless: Cluster, either: 
         lambda: either.diff(snapshot=deps, user="ada"),
         lambda: either.export(tmp_path / "changes.tar", snapshot=deps, user="ada"),
         lambda: either.save_workspace(earlier),
+        lambda: either.pin(earlier, 1),
+        lambda: either.promote(earlier, checkpoint),
         lambda: either.rewind(earlier, 1),
         lambda: either.drop_history(earlier, before=1),
         lambda: either.delete_workspace(earlier),

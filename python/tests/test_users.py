@@ -39,6 +39,7 @@ def test_deleting_a_user_leaves_only_the_others(either: Client, served: Cluster,
     either.mount(pod, deleted, user=user)
     either.unmount(pod, "deleted", user=user)
     snapshot = either.snapshot_workspace(mounted.name, user=user)
+    either.fork(mounted.name, pod, target="fork", user=user)
     either.delete_workspace(deleted.name, retain=True)
     until(lambda: either.retained(user=user))
 

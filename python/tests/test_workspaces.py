@@ -12,12 +12,12 @@ from repository import URL, Repository
 from node_mounts import (
     Client,
     Empty,
-    Fork,
     InvalidArgumentError,
     Loss,
     MountError,
     PolicyDeniedError,
     Progress,
+    SnapshotCopy,
     SnapshotNotFoundError,
     Workspace,
     WorkspaceWarning,
@@ -59,7 +59,6 @@ def test_a_reuse_needs_no_git_server_and_only_grows(
     for refused in (either.reset, either.discard):
         with pytest.raises(InvalidArgumentError, match=r"(?s)the workspace .*delete_workspace\(\)"):
             refused(agent.pod, "work", user="ada")
-    assert either.snapshot_workspace(work.name, user="ada").target is None
     either.unmount(agent.pod, "work")
     assert (status := either.workspace(work.name)).saved_at
     assert not status.pod
@@ -86,13 +85,13 @@ def test_a_refused_creation_or_growth_can_be_corrected(mounts: Client, pod: str,
         assert mounts.workspace(work.name).size_bytes == size << 20
 
 
-def test_a_copy_or_a_fork_that_the_node_cannot_grow_fails_and_stays_mounted(either: Client, agent: Agent) -> None:
+def test_a_copy_that_the_node_cannot_grow_fails_and_stays_mounted(either: Client, agent: Agent) -> None:
     scratch = Empty("scratch", size="32Mi")
-    either.mount(agent.pod, scratch, user="ada")
-    fork = Fork("fork", either.snapshot(agent.pod, "scratch", user="ada").name, size="32Mi")
-    either.mount(agent.pod, fork, user="ada")
+    either.mount(agent.pod, scratch, Workspace("work", size="32Mi", temporary=True), user="ada")
+    of_snapshot = SnapshotCopy("copy", either.snapshot(agent.pod, "work", user="ada").name, size="32Mi")
+    either.mount(agent.pod, of_snapshot, user="ada")
     agent.can_grow = False
-    for mount in (scratch, fork):
+    for mount in (scratch, of_snapshot):
         either.unmount(agent.pod, mount.target)
         with pytest.raises(MountError, match=r"(?s)NotGrown: .*32Mi.*64Mi.*unmount\(\)"):
             either.mount(agent.pod, replace(mount, size="64Mi"), user="ada")

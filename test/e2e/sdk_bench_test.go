@@ -55,8 +55,9 @@ type sdkCosts struct {
 	// Files and Bytes are the size of the packages.
 	Files, Bytes int64
 	Calls        struct {
-		Create, FirstSave, Checkpoint, Rewind, Fork, Diff, Terminate, Resume, ResumeElsewhere callCosts
-		NoMounts, Plain, Volume                                                               callCosts
+		Create, FirstSave, Checkpoint, Rewind, Terminate, Resume, ResumeElsewhere callCosts
+		Fork, FurtherFork, Diff, Promote                                          callCosts
+		NoMounts, Plain, Volume                                                   callCosts
 	}
 }
 
@@ -123,8 +124,10 @@ All are medians; times are in milliseconds (minimum to maximum).
 	row("create, with an empty workspace", c.Calls.Create)
 	row("first save of the packages", c.Calls.FirstSave)
 	row("checkpoint", c.Calls.Checkpoint)
-	row("fork, on the same node", c.Calls.Fork)
-	row("diff of that fork, which lists all files", c.Calls.Diff)
+	row("first fork of a checkpoint on a node, with its save", c.Calls.Fork)
+	row("further fork of that checkpoint", c.Calls.FurtherFork)
+	row("diff of a fork", c.Calls.Diff)
+	row("promotion of a fork", c.Calls.Promote)
 	row("rewind", c.Calls.Rewind)
 	row("terminate", c.Calls.Terminate)
 	row("resume on the same node", c.Calls.Resume)

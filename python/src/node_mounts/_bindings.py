@@ -30,8 +30,14 @@ def template_of(entry: Json) -> Json:
 
 
 def needs_existing_workspace(entry: Json) -> bool:
-    """Reports whether an entry names a workspace, and has neither a base nor a size with which to create it."""
-    return "workspace" in entry and template_of(entry).keys().isdisjoint(("git", "image", "snapshot", "empty", "size"))
+    """Reports whether an entry names a workspace that its template cannot create."""
+    creating_fields = ("git", "image", "snapshot", "fork", "empty", "size", "temporary")
+    return "workspace" in entry and template_of(entry).keys().isdisjoint(creating_fields)
+
+
+def may_be_temporary(entry: Json) -> bool:
+    """Reports whether an entry can mount a temporary workspace. A template for a persistent one never does."""
+    return needs_existing_workspace(entry) or not template_of(entry).keys().isdisjoint(("temporary", "fork"))
 
 
 def intent_of(entry: Json) -> Json:

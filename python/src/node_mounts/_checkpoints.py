@@ -17,6 +17,8 @@ def parse_checkpoint(fields: Json, workspace: str, namespace: str) -> Checkpoint
         note=fields.get("note"),
         added_bytes=fields.get("addedBytes", 0),
         rewound_to=fields.get("rewoundTo"),
+        promoted_from=fields.get("promotedFrom"),
+        pinned=fields.get("pinned", False),
     )
 
 

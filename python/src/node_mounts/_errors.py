@@ -49,6 +49,14 @@ class CheckpointNotFoundError(MountError):
     """The workspace does not keep that checkpoint. The message names the nearest ones."""
 
 
+class CheckpointPinnedError(MountError):
+    """A fork or a pin needs a checkpoint that the call would delete. The message names the forks."""
+
+
+class NotAWorkspaceError(MountError):
+    """The mount is not stored, so it has no checkpoints, diff, snapshot or fork."""
+
+
 class WorkspaceBusyError(MountError):
     """A process in the Pod uses the workspace, so it was not rewound. The message names the process."""
 
@@ -84,7 +92,7 @@ class ApiError(NodeMountsError):
 
 
 class WorkspaceWarning(UserWarning):
-    """The call has succeeded, but a workspace has lost changes, its saves fail, or a root lacks a directory."""
+    """The call has succeeded, but changes or checkpoints are lost, saves fail, or a root lacks a directory."""
 
     def __init__(self, problem: NodeMountsError) -> None:
         super().__init__(problem)
@@ -96,6 +104,8 @@ _CLASSES = {
     "TargetTaken": TargetTakenError,
     "SnapshotNotFound": SnapshotNotFoundError,
     "CheckpointNotFound": CheckpointNotFoundError,
+    "CheckpointPinned": CheckpointPinnedError,
+    "NotAWorkspace": NotAWorkspaceError,
     "WorkspaceBusy": WorkspaceBusyError,
     "NoSpace": NoSpaceError,
     "LimitExceeded": LimitExceededError,
@@ -108,15 +118,15 @@ _REMEDIES = _reasons.REMEDIES | {
     "TargetTaken": "Choose another target, or first call unmount() for the mount that has this one.",
     "SecretRefused": "Check the Secret's name and keys, and give it the label mounts.datalayer.io/mountable=true.",
     "SnapshotNotFound": "Correct the name, or pass the result of snapshot(). A snapshot is deleted when its ttl ends.",
-    "SnapshotRefused": "Call snapshot() again, and fork the result.",
-    "SnapshotFailed": "Remove the cause, and call snapshot() again. The writable copy is unaffected.",
+    "SnapshotRefused": "Call snapshot() again, and mount the result.",
+    "SnapshotFailed": "Remove the cause, and call snapshot() again. The workspace is unaffected.",
     "CopyNotFound": "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first.",
     "ExportFailed": "Remove the cause in the message, and repeat the call.",
     "FileNotFound": "Pass a path that listdir() shows, relative to the mount and without a symlink in it.",
     "MountFailed": "Correct the source, and repeat the call. The node keeps retrying meanwhile.",
     "NoSpace": "Pass a smaller size=, or free space: discard() what copies() lists, or call delete_snapshot().",
-    "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot(), delete_workspace()"
-    " or purge(), and repeat the call.",
+    "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot(), delete_workspace(),"
+    " unpin() or purge(), and repeat the call.",
     "TooManyMounts": "Mount less, or discard() unmounted copies. An administrator can raise agent.maxMountsPerPod.",
     "NotWritable": "Call unmount() and mount it with read_only=True, or change the directory's owner or mode.",
     "Held": "Stop the process that has an open file or its working directory there, and repeat the call.",
@@ -138,14 +148,19 @@ _REMEDIES = _reasons.REMEDIES | {
     "Damaged": "Ask an administrator to restore the packs from a backup, or pass the value in the message to"
     " accept_damage().",
     "Superseded": "Call unmount(), and pass what workspace().recovered lists to snapshot_workspace().",
-    "CheckpointNotFound": "Pass one that checkpoints() lists. To keep more, raise keep_last=, or take snapshots.",
+    "CheckpointNotFound": "Pass one that checkpoints() lists. To keep a checkpoint, pin() it. To keep more, raise"
+    " keep_last=, or history_budget= if workspace() shows dropped_checkpoints.",
+    "CheckpointPinned": "End the forks that the message names with terminate() or delete_workspace(), or call unpin().",
+    "CheckpointsDropped": "Raise history_budget=, or pin() the checkpoints that you need.",
+    "NotAWorkspace": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
+    " image= or snapshot=. For a root, pass Root(image=..., temporary=True).",
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
     " unmount(), and mount it again.",
     "NotMounted": "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount().",
     "WorkdirUnusable": "Check that the image has /bin/sh, and that a pool for roots gets a Root among its mounts. If a"
     " command has broken a root, rewind it. Otherwise call terminate() and create_sandbox(), which keeps the"
-    " workspaces.",
+    " workspaces, except for temporary ones.",
     "RootUnusable": "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind().",
     "RootIncomplete": "Add the directory to the pool's image.",
     "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the key with which the pool's Pods have started.",
@@ -197,3 +212,11 @@ def invalid_argument(
     error = InvalidArgumentError("Invalid", message, remedy, target)
     error.argument = argument
     return error
+
+
+def check_types(argument: str, values: Sequence[object], types: type | tuple[type, ...], remedy: str) -> None:
+    if not values:
+        raise invalid_argument(argument, f"the call has no {argument}", remedy=remedy)
+    for value in values:
+        if not isinstance(value, types):
+            raise invalid_argument(argument, f"one of the {argument} is a {type(value).__name__}", remedy=remedy)

@@ -1,32 +1,34 @@
-"""The calls that change a workspace's history: saves, rewinds and drops."""
+"""The calls that change a workspace's history: saves, rewinds, promotions, pins and drops."""
 
 import re
 import time
+import warnings
 from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import suppress
 
-from ._api import Api
+from ._api import SNAPSHOTS, Api, ready_condition
 from ._checkpoints import parse_checkpoint, select_checkpoint
-from ._errors import ApiError, NodeMountsError, WaitTimeoutError, invalid_argument, mount_error
-from ._forks import Forks
+from ._errors import ApiError, NodeMountsError, WaitTimeoutError, WorkspaceWarning, invalid_argument, mount_error
+from ._scope import split_name
 from ._types import Checkpoint, Json, Remains, Rewound
-from ._workspaces import Workspaces, warn_of_problems
+from ._workspaces import Workspaces, pinned_numbers, warn_of_problems
 from ._writes import naming_arguments
 
 # How long a call that has timed out or was interrupted waits for the cancellation of its rewind.
 CANCEL_TIMEOUT = 10
 # The API's limit on a Workspace's spec.saveNote.
 MAX_NOTE_BYTES = 200
+# The API's limit on a Workspace's spec.pins.
+MAX_PINS = 16
 
 
 class History:
     """The part of one call that changes the history of a workspace."""
 
-    def __init__(self, api: Api, workspaces: Workspaces, forks: Forks) -> None:
+    def __init__(self, api: Api, workspaces: Workspaces) -> None:
         self._api = api
         self._workspaces = workspaces
-        self._forks = forks
 
     async def save(self, workspace: str, note: str | None, user: str | None) -> Checkpoint:
         note = note or None  # a merge patch removes the last save's note with null
@@ -43,18 +45,39 @@ class History:
             return {"saveRequest": number, "saveNote": note}
 
         o = await self._request(await self._workspaces.get(workspace, user), keeps_notes, request, "an earlier save")
+        previous = o["status"].get("saveRequestCheckpoint", {})
         number = o["spec"]["saveRequest"]
         o = await self._workspaces.wait(o, lambda o: o["status"].get("saveRequest", 0) >= number, "the save")
         if message := o["status"].get("saveRequestError"):
             raise mount_error("SaveFailed", message)
         warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
+        _warn_of_drops(o, since=previous)
         base = {"number": 0, "digest": "", "savedAt": o["metadata"]["creationTimestamp"]}
         return _checkpoint(o, o["status"].get("saveRequestCheckpoint", base))
 
     async def rewind(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> Rewound:
         o = await self._workspaces.get(workspace, user)
-        target = _select(o, checkpoint, "checkpoint")
-        rewind = _Request("rewind", {"digest": None, "cancel": None} | target)
+        return await self._rewind(o, _select(o, checkpoint, "checkpoint"))
+
+    async def promote(self, workspace: str, fork: Checkpoint | str, user: str | None) -> Rewound:
+        o = await self._workspaces.get(workspace, user)
+        namespace = o["metadata"]["namespace"]
+        fork = await self.checkpoint_of(fork, namespace, "fork", user)
+        return await self._rewind(
+            o, {"fork": fork.workspace} | select_checkpoint(fork, fork.workspace, namespace, "fork")
+        )
+
+    async def checkpoint_of(
+        self, source: Checkpoint | str, namespace: str, argument: str, user: str | None
+    ) -> Checkpoint:
+        """Returns `source`, or saves the workspace that it names. `namespace` is the default."""
+        if isinstance(source, Checkpoint):
+            return source
+        name, namespace = split_name(source, namespace, argument)
+        return await self.save(f"{namespace}/{name}", None, user)
+
+    async def _rewind(self, o: Json, target: Json) -> Rewound:
+        rewind = _Request("rewind", {"fork": None, "digest": None, "cancel": None} | target)
         try:
             o = await self._until_ended(o, rewind)
         except (NodeMountsError, KeyboardInterrupt, CancelledError) as error:
@@ -100,6 +123,54 @@ class History:
         o = await self._request(await self._reread(o), lambda _: True, cancellation, "the cancellation")
         return await self._workspaces.wait(o, rewind.has_ended, "the cancellation") if rewind.is_in(o) else o
 
+    async def pin(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> None:
+        o = await self._workspaces.get(workspace, user)
+        pin = _select(o, checkpoint, "checkpoint")
+        o = await self._add_pin(o, pin)
+        result = _pin_status(o, pin)
+        if not result:
+            raise mount_error("ConcurrentChange", "another call has unpinned the checkpoint during the wait")
+        if result["reason"] != "Pinned":
+            await self._remove_pin(o, pin)  # the refusal would also apply to a later call
+            raise mount_error(result["reason"], result.get("message", ""))
+
+    async def unpin(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> None:
+        o = await self._workspaces.get(workspace, user)
+        pin = _select(o, checkpoint, "checkpoint")
+        if _pin_status(o, pin).get("adopted"):  # only the removal of an entry ends a pin
+            o = await self._add_pin(o, pin)
+        await self._remove_pin(o, pin)
+
+    async def _add_pin(self, o: Json, pin: Json) -> Json:
+        def addition(o: Json) -> Json:
+            if _find_pin(o["spec"], pin):
+                return {}
+            pins = o["spec"].get("pins", [])
+            if len(pins) >= MAX_PINS:
+                raise mount_error("LimitExceeded", f"a workspace keeps at most {MAX_PINS} pinned checkpoints")
+            return {"pins": [*pins, pin]}
+
+        def is_decided(o: Json) -> bool:
+            result = _find_pin(o["status"], pin)
+            has_result = bool(result) and not result.get("adopted")
+            is_withdrawn = not _find_pin(o["spec"], pin)
+            return _is_observed(o) and (has_result or is_withdrawn)
+
+        o = await self._request(o, lambda _: True, addition, "the pin")
+        return await self._workspaces.wait(o, is_decided, "the pin")
+
+    async def _remove_pin(self, o: Json, pin: Json) -> None:
+        def removal(o: Json) -> Json:
+            entry = _find_pin(o["spec"], pin)
+            return {"pins": [other for other in o["spec"]["pins"] if other != entry] or None} if entry else {}
+
+        def is_removed(o: Json) -> bool:
+            is_pinned_again = bool(_find_pin(o["spec"], pin))
+            return _is_observed(o) and (is_pinned_again or not _find_pin(o["status"], pin))
+
+        o = await self._request(o, lambda _: True, removal, "the removal of the pin")
+        await self._workspaces.wait(o, is_removed, "the removal of the pin")
+
     async def drop(self, workspace: str, before: Checkpoint | int | None, user: str | None) -> Remains:
         if before is None:
             # The request names the checkpoint, so that it takes no later ones if it is carried out late.
@@ -116,8 +187,17 @@ class History:
                 error.add_note(f"The checkpoints before {oldest['checkpoint']} may still be dropped.")
             raise
         drop.result(o)
-        snapshots = await self._forks.purge_before(o, oldest["checkpoint"])
+        snapshots = await self._snapshots_before(o, oldest["checkpoint"])
         return Remains(snapshots, tuple(changes["writer"] for changes in o["status"].get("recovered", [])))
+
+    async def _snapshots_before(self, o: Json, oldest: int) -> tuple[str, ...]:
+        """Returns the snapshots of a workspace that may contain a checkpoint before `oldest`."""
+        names = []
+        for snapshot in await self._api.list(SNAPSHOTS, o["metadata"]["namespace"], ""):
+            source = snapshot["spec"].get("workspace", {})
+            if source.get("name") == o["metadata"]["name"] and source.get("checkpoint", 0) < oldest:
+                names.append(snapshot["metadata"]["name"])
+        return tuple(names)
 
     async def _until_ended(self, o: Json, request: "_Request") -> Json:
         try:
@@ -213,7 +293,34 @@ def _check_note(note: str) -> None:
         raise invalid_argument("note", "the note is too long")
 
 
+def _warn_of_drops(o: Json, since: Json) -> None:
+    """Warns of drops for space since the last requested checkpoint, if any, which covers the periodic saves too."""
+    dropped = o["status"].get("droppedCheckpoints")
+    if dropped and dropped["lastDroppedAt"] >= since.get("savedAt", ""):  # the API's times sort as text
+        message = f"workspace {o['metadata']['name']}: checkpoints were dropped for space, {dropped['count']} in all"
+        warnings.warn(WorkspaceWarning(mount_error("CheckpointsDropped", message)), stacklevel=1)
+
+
+def _is_observed(o: Json) -> bool:
+    return bool(ready_condition(o)["reason"] != "WaitingForController")
+
+
+def _find_pin(part: Json, pin: Json) -> Json:
+    """Returns the entry for the same checkpoint number in a Workspace's spec or status, or an empty object."""
+    return next((entry for entry in part.get("pins", []) if entry["checkpoint"] == pin["checkpoint"]), {})
+
+
+def _pin_status(o: Json, pin: Json) -> Json:
+    """Returns the entry of status.pins, if any. Raises CheckpointNotFound if other content is pinned at that number."""
+    status = _find_pin(o["status"], pin)
+    digests = {entry["digest"] for entry in (status, pin) if "digest" in entry}
+    if len(digests) > 1 and status["reason"] == "Pinned":
+        raise mount_error("CheckpointNotFound", f"the checkpoint {pin['checkpoint']} has another digest")
+    return status
+
+
 def _checkpoint(o: Json, fields: Json) -> Checkpoint:
+    fields = fields | {"pinned": fields["number"] in pinned_numbers(o)}
     return parse_checkpoint(fields, o["metadata"]["name"], o["metadata"]["namespace"])
 
 

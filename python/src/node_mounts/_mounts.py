@@ -1,15 +1,19 @@
 """One class for each source of a MountBinding. The API server checks the values."""
 
+import hashlib
+import json
 import math
 import re
-from dataclasses import KW_ONLY, dataclass, field
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
 from typing import Any, ClassVar
 
 from kubernetes.utils import parse_quantity
 
-from ._errors import invalid_argument
-from ._types import Json
+from ._checkpoints import select_checkpoint
+from ._errors import check_types, invalid_argument
+from ._types import Checkpoint, Json
 
 COMMIT = re.compile("[0-9a-fA-F]{40}")
 
@@ -25,6 +29,7 @@ _TEMPLATE_ARGUMENTS = {
     "snapshot.name": "snapshot",
     "saveIntervalSeconds": "save_interval",
     "idleTTLSeconds": "idle_ttl",
+    "history.budget": "history_budget",
 }
 
 
@@ -206,8 +211,8 @@ class Empty(_Sized):
 
 
 @dataclass(frozen=True)
-class Fork(_Sized):
-    """A writable copy that starts from the snapshot with this name. It has that copy's size by default."""
+class SnapshotCopy(_Sized):
+    """A writable copy that starts from the snapshot with this name. Its default size is the snapshot's."""
 
     _member = "snapshot"
     name: str
@@ -217,15 +222,15 @@ class Fork(_Sized):
 
 @dataclass(frozen=True)
 class Workspace(_Sized):
-    """A writable copy that outlives its Pod. A call with a size or a base (git, image, snapshot or empty) creates it.
+    """A writable copy that outlives its Pod. A call with a base, a size or `temporary` creates it.
 
     A later call continues it. That needs the same base or none, and applies a larger size. Until the first mount has
     succeeded, another base corrects it.
     """
 
     _member = "workspace"
-    name: str
-    """The name of the Workspace object, without variables."""
+    name: str = ""
+    """The name of the Workspace object, without variables. If a temporary one omits it, each sandbox gets its own."""
     _: KW_ONLY
     git: str | None = None
     """A repository's URL. The arguments that Git has too are as there, but `ref` is resolved only once."""
@@ -234,8 +239,12 @@ class Workspace(_Sized):
     depth: int | None = None
     image: str | None = None
     snapshot: str | None = None
+    fork: Checkpoint | None = None
+    """Starts from a checkpoint of the same user's workspace, without copying it. A fork is always temporary."""
     empty: bool = False
     """Starts without files, also without a `size`."""
+    temporary: bool = False
+    """Purges it when its sandbox is terminated, when it is deleted, or after `idle_ttl`, by default a day."""
     secret_name: str | None = None
     token: str | None = field(default=None, repr=False)
     username: str | None = None
@@ -247,15 +256,23 @@ class Workspace(_Sized):
     """For how many hours with a save one checkpoint is kept, up to 48. Defaults to the earlier setting, or 24."""
     keep_daily: int | None = None
     """For how many days with a save one checkpoint is kept, up to 30. Defaults to the earlier setting, or 7."""
+    history_budget: str | int | None = None
+    """How much the older checkpoints may add to the store. Defaults to the earlier setting, or four times the size."""
     idle_ttl: timedelta | None = None
-    """Deletes it once it has been unused for so long. Its files are retained, and a later call gets them back."""
+    """Deletes it once it has been unused for so long. Unless it is temporary, a later call gets its files back."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        if not isinstance(self.name, str) or not re.fullmatch("[a-z0-9][-.a-z0-9]*", self.name):
+        if not isinstance(self.name, str) or not re.fullmatch("([a-z0-9][-.a-z0-9]*)?", self.name):
             raise invalid_argument("name", "the name needs lower-case letters, digits, '-' and '.'", self.target)
-        if sum([self.git is not None, self.image is not None, self.snapshot is not None, self.empty]) > 1:
-            raise invalid_argument(None, "a workspace has at most one of git, image, snapshot and empty", self.target)
+        if not (self.name or self.temporary or self.fork):
+            raise invalid_argument("name", "the workspace has no name", self.target, "Pass one, or temporary=True.")
+        if not isinstance(self.fork, Checkpoint | None):
+            raise invalid_argument("fork", "the fork must be a Checkpoint", self.target)
+        bases = (self.git, self.image, self.snapshot, self.fork, self.empty or None)
+        if sum(base is not None for base in bases) > 1:
+            message = "a workspace has at most one of git, image, snapshot, fork and empty"
+            raise invalid_argument(None, message, self.target)
         has_git_secret = self.secret_name and not self.snapshot
         if self.git is None and any([self.ref, self.branch, self.depth, has_git_secret, self.token, self.username]):
             raise invalid_argument("git", "ref, branch, depth, secret_name and token require git", self.target)
@@ -263,10 +280,11 @@ class Workspace(_Sized):
             raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
         if not isinstance(self.idle_ttl, timedelta | None):
             raise invalid_argument("idle_ttl", "the idle_ttl must be a timedelta", self.target)
-        try:
-            parse_quantity(self.size or 0)
-        except ValueError:
-            raise invalid_argument("size", f"{self.size!r} is not a size", self.target) from None
+        for argument, size in {"size": self.size, "history_budget": self.history_budget}.items():
+            try:
+                parse_quantity(size or 0)
+            except ValueError:
+                raise invalid_argument(argument, f"{size!r} is not a size", self.target) from None
 
     def to_dict(self) -> Json:
         options = {"target": self.target, "readOnly": self.read_only, "allowExec": self.allow_exec, "owner": self.owner}
@@ -291,12 +309,19 @@ class Workspace(_Sized):
         repository = self.repository()
         snapshot = {"name": self.snapshot, "secretName": self.secret_name}
         interval = self.save_interval
-        history = {"keepLast": self.keep_last, "keepHourly": self.keep_hourly, "keepDaily": self.keep_daily}
+        history = {
+            "keepLast": self.keep_last,
+            "keepHourly": self.keep_hourly,
+            "keepDaily": self.keep_daily,
+            "budget": None if self.history_budget is None else str(self.history_budget),
+        }
         template = {
             "git": None if repository is None else repository.to_dict()["git"],
             "empty": {} if self.empty else None,
             "image": None if self.image is None else {"reference": self.image},
             "snapshot": None if self.snapshot is None else _present(snapshot),
+            "fork": None if self.fork is None else _fork_source(self.fork),
+            "temporary": self.temporary or None,
             "size": None if self.size is None else str(self.size),
             "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),
             "history": _present(history) or None,
@@ -305,37 +330,72 @@ class Workspace(_Sized):
         return _present(template)
 
 
+def _fork_source(of: Checkpoint) -> Json:
+    return {"workspace": of.workspace} | select_checkpoint(of, of.workspace, of.namespace, "fork")
+
+
+def generated_names(mounts: Sequence[Mount], owner_uid: str, user: str | None) -> dict[str, str]:
+    """Returns names, by target, for the workspaces without one. A repeated call for a Pod or a claim gets the same."""
+    names = {}
+    for mount in mounts:
+        if isinstance(mount, Workspace) and not mount.name:
+            identity = [owner_uid, user, mount.target, mount.fork and _fork_source(mount.fork)]
+            digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:16]
+            names[mount.target] = f"fork-{digest}" if mount.fork else f"temporary-{digest}"
+    return names
+
+
+def with_names(mounts: Sequence[Mount], owner_uid: str, user: str | None) -> list[Mount]:
+    names = generated_names(mounts, owner_uid, user)
+    return [replace(m, name=names[m.target]) if isinstance(m, Workspace) and not m.name else m for m in mounts]
+
+
 def Root(
     name: str | None = None,
     *,
     image: str | None = None,
     snapshot: str | None = None,
     size: str | int | None = None,
+    temporary: bool = False,
     **options: Any,
 ) -> Mount:
     """The whole root filesystem of a sandbox, which must be from a pool like examples/root/pool.yaml.
 
-    With a `name` it is a Workspace, and takes that class's options. It starts from an `image`, or from the `snapshot`
-    of another root, and a later call may omit both. Without a name it is a copy, which ends with its Pod.
+    With a `name` or `temporary` it is a Workspace, and takes that class's options. Otherwise it is a copy, which ends
+    with its Pod. It starts from an `image`, or from the `snapshot` of another root. A later call needs only the name.
     """
     if image is not None and snapshot is not None:
         raise invalid_argument(None, "a root has either an image or a snapshot", ROOT_TARGET)
     if conflicting := options.keys() & {"git", "empty", "read_only", "allow_exec"}:
         raise invalid_argument(min(conflicting), "a root is a writable copy of an image", ROOT_TARGET, "Omit it.")
-    if name is None and (of_workspace := options.keys() - {"owner"}):
-        raise invalid_argument(min(of_workspace), "only a root with a name has this option", ROOT_TARGET, "Name it.")
+    is_workspace = name is not None or temporary
+    if not is_workspace and (of_workspace := options.keys() - {"owner"}):
+        remedy = "Name the root, or pass temporary=True."
+        raise invalid_argument(min(of_workspace), "only a workspace has this option", ROOT_TARGET, remedy)
     if isinstance(name, str) and not set(name).isdisjoint(":/"):
         raise invalid_argument("name", "this is the name of a workspace", ROOT_TARGET, "Pass an image as image=.")
-    if name is not None and size is not None and image is None and snapshot is None:
+    has_base = image is not None or snapshot is not None or "fork" in options
+    can_create = size is not None or temporary
+    if is_workspace and can_create and not has_base:
         # It would create an empty workspace, which no later call could give an image.
-        raise invalid_argument("image", "a root with a size needs its image or snapshot too", ROOT_TARGET)
-    if name is not None:
-        return Workspace(ROOT_TARGET, name, image=image, snapshot=snapshot, size=size, **options)
+        raise invalid_argument("image", "a root with size= or temporary= needs its image or snapshot too", ROOT_TARGET)
+    if is_workspace:
+        return Workspace(
+            ROOT_TARGET, name or "", image=image, snapshot=snapshot, size=size, temporary=temporary, **options
+        )
     if image is not None:
         return Image(ROOT_TARGET, image, copy_on_write=True, size=size, **options)
     if snapshot is not None:
-        return Fork(ROOT_TARGET, snapshot, size=size, **options)
+        return SnapshotCopy(ROOT_TARGET, snapshot, size=size, **options)
     raise invalid_argument("image", "a root needs the name of a workspace, an image or a snapshot", ROOT_TARGET)
+
+
+def check_mounts(mounts: Sequence[Mount]) -> None:
+    check_types("mounts", mounts, Mount, "Pass each as an argument of its own, such as Home(...) or *mounts.")
+    targets = [mount.target for mount in mounts]
+    for target in targets:
+        if targets.count(target) > 1:
+            raise invalid_argument("target", "two mounts have this target", target)
 
 
 def _present(fields: Json) -> Json:

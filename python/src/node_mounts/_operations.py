@@ -6,8 +6,9 @@ import json
 import math
 import secrets
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 
 from kubernetes.utils import parse_quantity
@@ -19,16 +20,14 @@ from ._bindings import (
     Binding,
     Entries,
     intent_of,
-    needs_existing_workspace,
     plan_writes,
     template_of,
 )
 from ._copies import unmounted_copies
-from ._errors import ApiError, GitError, NodeMountsError, invalid_argument, mount_error, timeout_error
+from ._errors import ApiError, GitError, NodeMountsError, check_types, invalid_argument, mount_error, timeout_error
 from ._export import Export
-from ._forks import Forks
 from ._history import History
-from ._mounts import COMMIT, Fork, Git, Mount, Workspace
+from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, with_names
 from ._retained import Retained
 from ._scope import (
     OWNER_LABEL,
@@ -53,7 +52,9 @@ FAILURE_GRACE_PERIOD = 10
 # The commit of a workspace's template whose revision was not looked up.
 UNRESOLVED_COMMIT = "0" * 40
 
-Result = tuple[tuple[str, ...], Mapping[str, str], Mapping[str, Loss], Scope]  # the fields of Mounted
+Result = tuple[tuple[str, ...], Mapping[str, str], Mapping[str, str], Mapping[str, Loss], Scope]  # as in Mounted
+# Waits for mounts that have been requested.
+Wait = Callable[[], Awaitable[Result]]
 # Compares a MountBinding's spec with the access of a call.
 UserFilter = Callable[[Json, Json], bool]
 
@@ -68,10 +69,9 @@ class Operations:
         self.retained = Retained(self.api, namespace)
         self.users = Users(self.api, namespace)
         self.workspaces = Workspaces(self.api, namespace, progress)
-        self.snapshots = Snapshots(self.api, policy, namespace)
         self.export = partial(Export, self.api, policy, namespace)
-        self.forks = Forks(self.api, policy, self.workspaces, self.snapshots)
-        self.history = History(self.api, self.workspaces, self.forks)
+        self.history = History(self.api, self.workspaces)
+        self.snapshots = Snapshots(self.api, policy, namespace, self.history)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target
         self.policy = policy
         self.namespace = namespace
@@ -81,22 +81,22 @@ class Operations:
 
     async def mount(self, into: Destination, mounts: Sequence[Mount], user: str | None) -> Result:
         check_mounts(mounts)
-        return await self._mount(await self._scope(into, user, "into"), mounts, may_have_bindings=True)
+        wait = await self._request(await self._scope(into, user, "into"), mounts, may_have_bindings=True)
+        return await wait()
 
-    async def mount_into_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> Result:
-        """Is `mount` for a claim that the caller has just created, which saves six requests before the first write."""
+    async def request_in_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> Wait:
+        """Requests mounts for a claim that the caller has just created, with six fewer reads than `mount` needs."""
         scope = claim_scope(claim, await find_access(self.api, self.policy, user))
         if "author" in scope.access:  # an author may name only one Pod
-            return await self.mount(scope.destination, mounts, user)
-        return await self._mount(scope, mounts, may_have_bindings=False)
+            scope = await self._scope(scope.destination, user, "into")
+        return await self._request(scope, mounts, may_have_bindings=False)
 
-    async def _mount(self, scope: Scope, mounts: Sequence[Mount], *, may_have_bindings: bool) -> Result:
-        targets = tuple(mount.target for mount in mounts)
+    async def _request(self, scope: Scope, mounts: Sequence[Mount], *, may_have_bindings: bool) -> Wait:
+        mounts = with_names(mounts, scope.owner["uid"], scope.user)
         self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
         for mount in mounts:
-            # Its entry would stay, and take the workspace from whoever creates it later.
-            if isinstance(mount, Workspace) and needs_existing_workspace(mount.to_dict()):
-                await self.workspaces.require(mount.name, scope.namespace, mount.target)
+            if isinstance(mount, Workspace):
+                await self.workspaces.check_mount(mount, scope.namespace)
         while True:
             with self._races.suppressed():
                 own = await self._bindings(scope) if may_have_bindings else []
@@ -108,7 +108,12 @@ class Operations:
                 continued = {target for binding in related for target in binding.same_workspaces(call)}
                 if rest := {target: entry for target, entry in call.items() if target not in continued}:
                     written += await self._write(scope, mounts, own, rest, commits)
-                break
+                return partial(self._until_complete, scope, call, before, written)
+
+    async def _until_complete(
+        self, scope: Scope, call: Entries, before: list[Binding], written: list[Binding]
+    ) -> Result:
+        targets = tuple(call)
         # The status may still have a failure whose cause the caller has just removed.
         failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
         losses: dict[str, Loss] = {}
@@ -120,7 +125,7 @@ class Operations:
                 losses |= binding.losses(targets)
                 warn_of_problems(binding.object)
         pinned = {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}
-        return targets, pinned, losses, scope
+        return targets, pinned, self._awaited, losses, scope
 
     async def _related_with_workspaces(
         self, scope: Scope, mounts: Sequence[Mount], own: Sequence[Binding]
@@ -225,8 +230,7 @@ class Operations:
 
     async def _create(self, scope: Scope, metadata: Json, spec: Json) -> Json:
         """Creates a request. Equal calls choose the same name, so that only one of them creates it."""
-        user = spec.get("author", {}).get("name", spec.get("user"))
-        identity = [scope.owner["uid"], user, sorted(entry["target"] for entry in spec["mounts"])]
+        identity = [scope.owner["uid"], scope.user, sorted(entry["target"] for entry in spec["mounts"])]
         for number in itertools.count():
             digest = hashlib.sha256(json.dumps([identity, number]).encode()).hexdigest()[:16]
             name = object_name(scope.owner["name"], digest)
@@ -270,20 +274,25 @@ class Operations:
                 raise timeout_error(*_details(pending[0]))
 
     async def fork(
-        self,
-        snapshot: Snapshot | Checkpoint | str,
-        into: Destination,
-        target: str | None,
-        size: str | int | None,
-        secret_name: str | None,
-        user: str | None,
+        self, of: Checkpoint | str, into: Destination, name: str, target: str | None, user: str | None, options: Json
     ) -> Result:
         into = reference(into, self.namespace, "into")
-        name, target = await self.forks.find_source(snapshot, into.namespace, target, user)
-        return await self.mount(into, [Fork(target, name, size=size, secret_name=secret_name)], user)
+        of = await self.history.checkpoint_of(of, into.namespace, "workspace", user)
+        target = target or await self.workspaces.last_target(f"{of.namespace}/{of.workspace}")
+        return await self.mount(into, [Workspace(target, name, fork=of, **options)], user)
+
+    async def snapshot(
+        self, of: Destination, target: str, name: str | None, ttl: timedelta | None, user: str | None
+    ) -> Snapshot:
+        scope = await self._scope(of, user, "of")
+        for binding in await self._bindings_with(scope, [target], is_same_user):
+            if workspace := binding.workspaces([target]).get(target):
+                return await self.snapshots.take(f"{scope.namespace}/{workspace}", None, None, name, ttl, user)
+        await self.api.check_store(scope.namespace)
+        raise mount_error("NotAWorkspace", "no call for this user has mounted a workspace there", target)
 
     async def unmount(self, of: Destination, targets: Sequence[str], user: str | None) -> list[str]:
-        _check_types("targets", targets, str, 'Pass each target as a string, such as "work" or mount.target.')
+        check_types("targets", targets, str, 'Pass each target as a string, such as "work" or mount.target.')
         scope = await self._scope(of, user, "of")
         return await self.unmount_in(scope, targets, is_same_author if user is None else is_same_user)
 
@@ -365,7 +374,7 @@ class Operations:
         return sorted(copies.values(), key=lambda copy: (copy.target, copy.id))
 
     async def discard(self, of: Destination, which: Sequence[Copy | str], user: str | None) -> list[Copy]:
-        _check_types("copies", which, (Copy, str), "Pass each as an argument of its own: a target, or one of copies().")
+        check_types("copies", which, (Copy, str), "Pass each as an argument of its own: a target, or one of copies().")
         scope = await self._scope(of, user, "of")
         await self._refuse_workspaces(scope, [target for target in which if isinstance(target, str)], "copies")
         ids = {copy.id for copy in which if isinstance(copy, Copy)}
@@ -461,22 +470,6 @@ def note_failed_unmount(original: BaseException | None, error: NodeMountsError) 
     if original is None:
         raise error
     original.add_note(f"The unmount failed too: {error}")
-
-
-def check_mounts(mounts: Sequence[Mount]) -> None:
-    _check_types("mounts", mounts, Mount, "Pass each as an argument of its own, such as Home(...) or *mounts.")
-    targets = [mount.target for mount in mounts]
-    for target in targets:
-        if targets.count(target) > 1:
-            raise invalid_argument("target", "two mounts have this target", target)
-
-
-def _check_types(argument: str, values: Sequence[object], types: type | tuple[type, ...], remedy: str) -> None:
-    if not values:
-        raise invalid_argument(argument, f"the call has no {argument}", remedy=remedy)
-    for value in values:
-        if not isinstance(value, types):
-            raise invalid_argument(argument, f"one of the {argument} is a {type(value).__name__}", remedy=remedy)
 
 
 def _ref_key(mount: Git) -> str:

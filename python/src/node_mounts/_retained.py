@@ -1,11 +1,11 @@
 """Deleting workspaces and snapshots, and the data that outlives them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
 
-from ._api import RETAINED, Api, Resource, unless_not_found
-from ._errors import ApiError, api_error, invalid_argument, timeout_error
+from ._api import RETAINED, WORKSPACES, Api, Resource, unless_not_found
+from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
 from ._types import Json, RetainedData
 from ._writes import Races
 
@@ -70,6 +70,18 @@ async def until_deleted(api: Api, resource: Resource, o: Json) -> Json | None:
     return None
 
 
+async def refuse_while_forked(api: Api, namespace: str, parent: str, forks: Sequence[str]) -> None:
+    """Raises CheckpointPinned if the purge of a parent would wait for forks that are not being deleted."""
+    remaining = []
+    for name in forks:
+        with unless_not_found():
+            fork = await api.get(WORKSPACES, namespace, name)
+            if "deletionTimestamp" not in fork["metadata"]:
+                remaining.append(name)
+    if remaining:
+        raise mount_error("CheckpointPinned", f"these forks need the workspace {parent}: {', '.join(remaining)}")
+
+
 async def request_purge(api: Api, retained: Json) -> None:
     uid = retained["metadata"]["uid"]
     await api.update_metadata(RETAINED, retained, {"uid": uid, "annotations": {PURGE: uid}})
@@ -93,6 +105,7 @@ class Retained:
             raise invalid_argument("data", f"{type(data).__name__} is no RetainedData", remedy=remedy)
         for o in await self._api.select(RETAINED, data.namespace, {"data.name": data.name}):
             if o["data"]["storeID"] == data.id:
+                await refuse_while_forked(self._api, data.namespace, data.name, o["data"].get("forks", ()))
                 await request_purge(self._api, o)
                 if await until_deleted(self._api, RETAINED, o):
                     raise timeout_error("InProgress", f"the data of {data.name} is not purged yet")

@@ -30,6 +30,12 @@ class Scope:
     def namespace(self) -> str:
         return self.destination.namespace
 
+    @property
+    def user(self) -> str | None:
+        """The author, or the user that a service has named."""
+        name: str | None = self.access.get("author", {}).get("name", self.access.get("user"))
+        return name
+
 
 def is_same_user(spec: Json, access: Json) -> bool:
     return is_same_author(spec, access) and spec.get("user") == access.get("user")

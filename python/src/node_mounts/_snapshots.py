@@ -8,30 +8,24 @@ from datetime import timedelta
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
 from ._checkpoints import select_checkpoint
 from ._errors import WaitTimeoutError, api_error, invalid_argument, timeout_error
+from ._history import History
 from ._retained import Deletion, until_deleted
-from ._scope import find_access, find_pod, is_same_user, reference, split_name
-from ._types import Checkpoint, Destination, Json, Snapshot
+from ._scope import find_access, is_same_user, split_name
+from ._types import Checkpoint, Json, Snapshot
 from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
 
 
 class Snapshots:
     """The part of one call that concerns snapshots."""
 
-    def __init__(self, api: Api, policy: str, namespace: str) -> None:
+    def __init__(self, api: Api, policy: str, namespace: str, history: History) -> None:
+        self._history = history
         self._api = api
         self._policy = policy
         self._namespace = namespace
         self._races = Races()
 
-    async def of_copy(
-        self, of: Destination, target: str, name: str | None, ttl: timedelta | None, user: str | None
-    ) -> Snapshot:
-        of = reference(of, self._namespace, "of")
-        pod = await find_pod(self._api, of)
-        spec = {"pod": {"name": pod["name"], "uid": pod["uid"]}, "target": target}
-        return await self._take(of.name, of.namespace, spec, name, ttl, user)
-
-    async def of_workspace(
+    async def take(
         self,
         workspace: str,
         checkpoint: Checkpoint | int | None,
@@ -48,17 +42,14 @@ class Snapshots:
             source |= select_checkpoint(checkpoint, workspace, namespace, "checkpoint")
         if recovered is not None:
             source["recovered"] = recovered
-        return await self._take(workspace, namespace, {"workspace": source}, name, ttl, user)
-
-    async def _take(
-        self, of: str, namespace: str, spec: Json, name: str | None, ttl: timedelta | None, user: str | None
-    ) -> Snapshot:
         if ttl is not None and not isinstance(ttl, timedelta):
             raise invalid_argument("ttl", f"the ttl must be a timedelta, not {type(ttl).__name__}")
-        spec = spec | await find_access(self._api, self._policy, user)
+        spec: Json = {"workspace": source} | await find_access(self._api, self._policy, user)
         if ttl is not None:
             spec["ttlSeconds"] = math.ceil(ttl.total_seconds())
-        metadata = {"namespace": namespace, "name": name or object_name(of, secrets.token_hex(5))}
+        if checkpoint is None and recovered is None:  # the controller takes the newest checkpoint
+            await self._history.save(f"{namespace}/{workspace}", None, user)
+        metadata = {"namespace": namespace, "name": name or object_name(workspace, secrets.token_hex(5))}
         while True:
             with self._races.suppressed(), naming_arguments():
                 o = await self._find_equal(metadata, spec)
@@ -68,56 +59,54 @@ class Snapshots:
                     message = f"the snapshot {name!r} exists, and may lack later changes: pass another name= for those"
                     warnings.warn(message, stacklevel=1)
                 break
-        return await self.until_stored(o)
+        return await self._until_stored(o)
 
     async def _find_equal(self, metadata: Json, spec: Json) -> Json | None:
         """Returns the snapshot of an equal call, if there is one. It deletes one that has failed."""
         name = metadata["name"]
-        o = await self.find(name, metadata["namespace"])
+        o = await self._find(name, metadata["namespace"])
         if o is None:
             return None
         if "deletionTimestamp" in o["metadata"]:
-            await self.until_deleted(o)
+            await self._until_deleted(o)
             return None
-        same_copy = all(o["spec"].get(key) == spec.get(key) for key in ("pod", "target", "workspace"))
-        if not same_copy or not is_same_user(o["spec"], spec):
-            message = f"the snapshot {name!r} exists, and is of another Pod, target, checkpoint or user"
+        if o["spec"].get("workspace") != spec["workspace"] or not is_same_user(o["spec"], spec):
+            message = f"the snapshot {name!r} exists, and is of another workspace, checkpoint or user"
             raise api_error("NameTaken", message)
         if _has_failed(o):
             await self._api.delete(SNAPSHOTS, o)
             return None
         return o
 
-    async def until_stored(self, o: Json) -> Snapshot:
+    async def _until_stored(self, o: Json) -> Snapshot:
         name = o["metadata"]["name"]
-        target = o["spec"].get("target")
         o = await self._api.watch(SNAPSHOTS, o, lambda o: not is_pending(_ready(o)))
         if _has_failed(o):
             await self._api.delete(SNAPSHOTS, o)  # it has no content
         try:
-            raise_unless_ready(_ready(o), target)
+            raise_unless_ready(_ready(o))
         except WaitTimeoutError as error:
             error.remedy += f" The snapshot continues, with name={name!r}."
             raise
-        return Snapshot(name, o["metadata"]["namespace"], target, o["status"].get("totalBytes", 0))
+        return Snapshot(name, o["metadata"]["namespace"], o["status"].get("totalBytes", 0))
 
     async def delete(self, snapshot: Snapshot | str, *, retain: bool) -> None:
-        if o := await self.find(*snapshot_name(snapshot, self._namespace)):
+        if o := await self._find(*_snapshot_name(snapshot, self._namespace)):
             deletion = Deletion(self._api, SNAPSHOTS, o)
             await (deletion.retaining() if retain else deletion.purging())
-            await self.until_deleted(o)
+            await self._until_deleted(o)
 
-    async def until_deleted(self, o: Json) -> None:
+    async def _until_deleted(self, o: Json) -> None:
         if await until_deleted(self._api, SNAPSHOTS, o):
             raise timeout_error("InProgress", f"the snapshot {o['metadata']['name']} is not purged yet")
 
-    async def find(self, name: str, namespace: str) -> Json | None:
+    async def _find(self, name: str, namespace: str) -> Json | None:
         with unless_not_found():
             return await self._api.get(SNAPSHOTS, namespace, name)
         return None
 
 
-def snapshot_name(snapshot: Snapshot | str, namespace: str) -> tuple[str, str]:
+def _snapshot_name(snapshot: Snapshot | str, namespace: str) -> tuple[str, str]:
     """Returns the name and the namespace of a snapshot. `namespace` is the default."""
     if isinstance(snapshot, Snapshot):
         return snapshot.name, snapshot.namespace

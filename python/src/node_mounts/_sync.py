@@ -94,31 +94,32 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        """Stores the changes in the copy at `target`, and waits. Without `ttl`, they stay until they are deleted.
+        """Saves the workspace at `target`, and copies that checkpoint out. Without `ttl`, it stays until deleted.
 
         A snapshot is taken once: repeating a call with a `name` returns the first one, with a warning.
         """
-        return run_blocking(self._call(timeout).snapshots.of_copy(of, target, name, ttl, user))
+        return run_blocking(self._call(timeout).snapshot(of, target, name, ttl, user))
 
     def fork(
         self,
-        snapshot: Snapshot | Checkpoint | str,
+        workspace: Checkpoint | str,
         into: Destination,
         *,
+        name: str = "",
         target: str | None = None,
-        size: str | int | None = None,
-        secret_name: str | None = None,
         user: str | None = None,
         timeout: float = 600,
+        **options: Any,
     ) -> "Mounted":
-        """Mounts a writable copy of a snapshot or a checkpoint, by default with its target and size, and waits.
+        """Mounts a fork of a checkpoint, or of the workspace with this name, which it saves first, and waits.
 
-        Forks of one checkpoint share a snapshot, which is purged some minutes after the last call's timeout.
+        The fork is a temporary workspace, and `options` are those of Workspace. The result's `workspaces` contains its
+        name. The default target is the parent's last one. Unmounting a fork keeps it: see `delete_workspace`.
         """
-        return Mounted(*run_blocking(self._call(timeout).fork(snapshot, into, target, size, secret_name, user)), self)
+        return Mounted(*run_blocking(self._call(timeout).fork(workspace, into, name, target, user, options)), self)
 
     def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
-        """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its forks are not affected.
+        """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its copies are not affected.
 
         Its content is purged at once. With `retain`, it is retained for some days, as after kubectl delete.
         """
@@ -159,6 +160,27 @@ class Client:
         """
         return run_blocking(self._call(timeout).history.rewind(workspace, checkpoint, user))
 
+    def promote(
+        self, workspace: str, fork: Checkpoint | str, *, user: str | None = None, timeout: float = 600
+    ) -> Rewound:
+        """Replaces a workspace's files with those of one of its forks, which it saves first, or of a fork's checkpoint.
+
+        Nothing is merged, and the fork stays. A promotion waits, fails and is undone as a `rewind` is.
+        """
+        return run_blocking(self._call(timeout).history.promote(workspace, fork, user))
+
+    def pin(
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+    ) -> None:
+        """Keeps a checkpoint until `unpin`. A workspace's pins are at most 16, and must fit its history's budget."""
+        run_blocking(self._call(timeout).history.pin(workspace, checkpoint, user))
+
+    def unpin(
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+    ) -> None:
+        """Removes a checkpoint's pin, if it has one. The checkpoint stays for as long as a fork needs it."""
+        run_blocking(self._call(timeout).history.unpin(workspace, checkpoint, user))
+
     def drop_history(
         self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
     ) -> Remains:
@@ -180,9 +202,7 @@ class Client:
         timeout: float = 600,
     ) -> Snapshot:
         """Like `snapshot`, for a workspace, mounted or not: as it is, a `checkpoint`, or a `recovered` writer's."""
-        return run_blocking(
-            self._call(timeout).snapshots.of_workspace(workspace, checkpoint, recovered, name, ttl, user)
-        )
+        return run_blocking(self._call(timeout).snapshots.take(workspace, checkpoint, recovered, name, ttl, user))
 
     def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Lets the next Pod continue from the last save, without the later changes of a writer whose node is lost."""
@@ -206,6 +226,7 @@ class Client:
         """Deletes a workspace, if it exists. That waits until no Pod has it.
 
         Its files are purged at once. With `retain`, they are retained for some days, as after kubectl delete.
+        While it has forks, a purge raises CheckpointPinnedError.
         """
         run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
 
@@ -274,6 +295,8 @@ class Client:
     ) -> Diff:
         """Lists the changes in a snapshot or a checkpoint, `since` another one or else since the commit or image.
 
+        A fork's changes are by default those since it was forked.
+
         It leaves out .git and new files that the base's .gitignore ignores, unless `ignored` is true. A mounted
         workspace's changes since its last save are in no checkpoint: call `save_workspace` first.
         """
@@ -340,6 +363,8 @@ class Mounted:
     targets: tuple[str, ...]
     commits: Mapping[str, str]
     """The commit of each Git mount, by target."""
+    workspaces: Mapping[str, str]
+    """The name of each workspace, by target."""
     changes_lost: Mapping[str, Loss]
     """The workspaces that this resume has taken back in time, by target."""
     _scope: Scope = field(repr=False)

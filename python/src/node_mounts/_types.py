@@ -1,5 +1,5 @@
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from os import PathLike
 from typing import Any, Protocol
@@ -43,18 +43,16 @@ Destination = str | Pod | Claim | Sandbox
 
 @dataclass(frozen=True)
 class Snapshot:
-    """A stored MountSnapshot. It outlives its Pod."""
+    """A stored MountSnapshot. It outlives its workspace."""
 
     name: str
     namespace: str
-    target: str | None
-    """The default target of a fork. A snapshot from snapshot_workspace has none."""
     size_bytes: int
 
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """One saved state of a workspace. It is kept until it is thinned out, or the history is dropped."""
+    """One saved state of a workspace. Unless it is pinned, it is kept until it is thinned out or dropped."""
 
     workspace: str
     namespace: str
@@ -68,11 +66,15 @@ class Checkpoint:
     """What its save has added to the store."""
     rewound_to: int | None
     """If a rewind has created it, the number of the checkpoint whose content it has."""
+    promoted_from: str | None = None
+    """If a promotion has created it, the name of the fork whose content it has."""
+    pinned: bool = field(default=False, compare=False)
+    """Whether a user's pin kept it at the time of the call."""
 
 
 @dataclass(frozen=True)
 class Rewound:
-    """The result of a rewind."""
+    """The result of a rewind or a promotion."""
 
     checkpoint: Checkpoint
     """The one that the rewind has added."""
@@ -84,8 +86,7 @@ class Rewound:
 class Remains:
     """What may still have files of a dropped history.
 
-    So may backups of the store, forks, workspaces that have started from one of its snapshots, retained snapshots, and
-    snapshots that were taken of the workspace's Pod.
+    So may backups of the store, retained snapshots, and workspaces and copies that have started from a snapshot.
     """
 
     snapshots: tuple[str, ...]
@@ -219,6 +220,17 @@ class WorkspaceStatus:
     """Which files cannot be read from the store, and what to do."""
     recovered: tuple[str, ...]
     """The writers whose lost changes snapshot_workspace can take."""
+    temporary: bool
+    """Whether deleting it purges its files. Every fork is temporary."""
+    parent: str | None
+    """For a fork, the workspace that stores the checkpoint beneath it."""
+    forks: tuple[str, ...]
+    """The workspaces whose parent it is."""
+    pinned: tuple[int, ...]
+    """The numbers of the checkpoints that a user has pinned."""
+    history_budget_bytes: int
+    dropped_checkpoints: int
+    """How many checkpoints were dropped because they did not fit the history's budget."""
 
 
 @dataclass(frozen=True)

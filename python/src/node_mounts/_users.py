@@ -43,11 +43,13 @@ class Users:
 
 
 async def _find(api: Api, namespace: str, user: str) -> list[tuple[Resource, Json]]:
-    """Returns the objects in the order of their deletion. Bindings keep workspaces mounted, and create them."""
+    """Returns the objects in the order of their deletion: bindings keep their workspaces, and forks their parents."""
     owned = []
     for resource in (BINDINGS, WORKSPACES, SNAPSHOTS):
         fields = {"spec.user": user} if resource == WORKSPACES else {}
-        owned += [(resource, o) for o in await api.select(resource, namespace, fields) if is_of(o["spec"], user)]
+        objects = [o for o in await api.select(resource, namespace, fields) if is_of(o["spec"], user)]
+        objects.sort(key=lambda o: "fork" not in o["spec"])
+        owned += [(resource, o) for o in objects]
     for o in await api.select(RETAINED, namespace, {"data.owner.user": user}):
         if is_of(o["data"]["owner"], user) and o["data"]["reason"] != "OtherCluster":
             owned.append((RETAINED, o))

@@ -10,14 +10,18 @@ from datetime import datetime, timedelta
 from kubernetes.utils import parse_quantity
 
 from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
+from ._bindings import needs_existing_workspace
 from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, timeout_error
-from ._retained import Deletion, until_deleted
+from ._mounts import Workspace
+from ._retained import Deletion, refuse_while_forked, until_deleted
 from ._scope import split_name, who_am_i
 from ._types import Json, Progress, WorkspaceStatus
 from ._writes import naming_arguments
 
 # The CRD's limit on spec.acceptLoss.
 _MAX_ACCEPTED_LOSSES = 64
+# The idle TTL of a temporary workspace whose spec sets none.
+_TEMPORARY_IDLE_TTL = timedelta(days=1)
 
 
 def log_progress(progress: Progress) -> None:
@@ -45,7 +49,21 @@ class Workspaces:
             return any(data["kind"] == "Workspace" and data["name"] == name for data in retained)
         return False
 
-    async def require(self, name: str, namespace: str, target: str) -> None:
+    async def last_target(self, workspace: str) -> str:
+        if target := (await self.get(workspace))["status"].get("target"):
+            return str(target)
+        raise invalid_argument("target", "the workspace has no last target", remedy="Pass target=.")
+
+    async def check_mount(self, mount: Workspace, namespace: str) -> None:
+        """Refuses a mount that must not be written into a MountBinding of this namespace."""
+        if mount.fork and mount.fork.namespace != namespace:
+            message = f"the checkpoint is in the namespace {mount.fork.namespace}, and the Pod in {namespace}"
+            raise invalid_argument(None, message, mount.target, "Fork it into a Pod of its own namespace.")
+        # The entry of a missing workspace would stay, and take the workspace from the call that creates it later.
+        if needs_existing_workspace(mount.to_dict()):
+            await self._require(mount.name, namespace, mount.target)
+
+    async def _require(self, name: str, namespace: str, target: str) -> None:
         """Raises WorkspaceNotFound unless the workspace exists."""
         try:
             o = await self._find(name, namespace)
@@ -154,6 +172,11 @@ class Workspaces:
         name, namespace = split_name(workspace, self._namespace, "workspace")
         if not (o := await self._find(name, namespace, user)):
             return
+        if retain and is_temporary(o["spec"]):
+            remedy = "To keep its files, call promote() or snapshot_workspace() first. Then omit retain=."
+            raise invalid_argument("retain", "the files of a temporary workspace are never retained", remedy=remedy)
+        if not retain:
+            await refuse_while_forked(self._api, namespace, name, o["status"].get("forks", ()))
         deletion = Deletion(self._api, WORKSPACES, o)
         await (deletion.retaining() if retain else deletion.purging())
         if not (o := await until_deleted(self._api, WORKSPACES, o)):
@@ -176,6 +199,14 @@ class Workspaces:
                 raise mount_error("PolicyDenied", f"the workspace {name!r} belongs to another user")
             return o
         return None
+
+
+def is_temporary(spec: Json) -> bool:
+    return "fork" in spec or bool(spec.get("temporary"))
+
+
+def pinned_numbers(o: Json) -> tuple[int, ...]:
+    return tuple(pin["checkpoint"] for pin in o["status"].get("pins", []) if pin["reason"] == "Pinned")
 
 
 def warn_of_problems(o: Json, prefix: str = "") -> None:
@@ -204,6 +235,7 @@ def _owner_fields_of(spec: Json) -> dict[str, str]:
 
 def _status(o: Json) -> WorkspaceStatus:
     spec, status = o["spec"], o["status"]
+    default_ttl = _TEMPORARY_IDLE_TTL if is_temporary(spec) else None
     return WorkspaceStatus(
         name=o["metadata"]["name"],
         namespace=o["metadata"]["namespace"],
@@ -213,11 +245,17 @@ def _status(o: Json) -> WorkspaceStatus:
         used_bytes=int(parse_quantity(status.get("used", 0))),
         saved_at=datetime.fromisoformat(status["savedAt"]) if "savedAt" in status else None,
         last_used_at=datetime.fromisoformat(status["lastUsedAt"]) if "lastUsedAt" in status else None,
-        idle_ttl=timedelta(seconds=spec["idleTTLSeconds"]) if "idleTTLSeconds" in spec else None,
+        idle_ttl=timedelta(seconds=spec["idleTTLSeconds"]) if "idleTTLSeconds" in spec else default_ttl,
         pod=status.get("podName"),
         writer=status.get("writer"),
         save_error=find_condition(o, "Saved", "False").get("message"),
         changes_lost=find_condition(o, "ChangesLost", "True").get("message"),
         damage=find_condition(o, "Damaged", "True").get("message"),
         recovered=tuple(changes["writer"] for changes in status.get("recovered", [])),
+        temporary=is_temporary(spec),
+        parent=status.get("parent", {}).get("name"),
+        forks=tuple(status.get("forks", ())),
+        pinned=pinned_numbers(o),
+        history_budget_bytes=status.get("historyBytes", 0),
+        dropped_checkpoints=status.get("droppedCheckpoints", {}).get("count", 0),
     )

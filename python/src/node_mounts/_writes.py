@@ -22,7 +22,6 @@ ARGUMENTS = {
     "spec.policy": "policy",
     "spec.saveNote": "note",
     "spec.takeover": "writer",
-    "spec.target": "target",
     "spec.ttlSeconds": "ttl",
     "spec.user": "user",
     "spec.workspace.recovered": "recovered",
@@ -75,8 +74,8 @@ def is_pending(condition: Json) -> bool:
     return STATES.get(condition["reason"]) == "Pending"
 
 
-def raise_unless_ready(condition: Json, target: str | None = None) -> None:
+def raise_unless_ready(condition: Json) -> None:
     if condition["status"] == "True":
         return
     error = timeout_error if is_pending(condition) else mount_error
-    raise error(condition["reason"], condition["message"], target)
+    raise error(condition["reason"], condition["message"])

@@ -77,21 +77,21 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        return await self._call(timeout).snapshots.of_copy(of, target, name, ttl, user)
+        return await self._call(timeout).snapshot(of, target, name, ttl, user)
 
     def fork(
         self,
-        snapshot: Snapshot | Checkpoint | str,
+        workspace: Checkpoint | str,
         into: Destination,
         *,
+        name: str = "",
         target: str | None = None,
-        size: str | int | None = None,
-        secret_name: str | None = None,
         user: str | None = None,
         timeout: float = 600,
+        **options: Any,
     ) -> "Mounting":
         call = self._call
-        return Mounting(self._mounted(lambda: call(timeout).fork(snapshot, into, target, size, secret_name, user)))
+        return Mounting(self._mounted(lambda: call(timeout).fork(workspace, into, name, target, user, options)))
 
     async def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
         await self._call(timeout).snapshots.delete(snapshot, retain=retain)
@@ -114,6 +114,21 @@ class AsyncClient:
     ) -> Rewound:
         return await self._call(timeout).history.rewind(workspace, checkpoint, user)
 
+    async def promote(
+        self, workspace: str, fork: Checkpoint | str, *, user: str | None = None, timeout: float = 600
+    ) -> Rewound:
+        return await self._call(timeout).history.promote(workspace, fork, user)
+
+    async def pin(
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+    ) -> None:
+        await self._call(timeout).history.pin(workspace, checkpoint, user)
+
+    async def unpin(
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+    ) -> None:
+        await self._call(timeout).history.unpin(workspace, checkpoint, user)
+
     async def drop_history(
         self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
     ) -> Remains:
@@ -130,7 +145,7 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        return await self._call(timeout).snapshots.of_workspace(workspace, checkpoint, recovered, name, ttl, user)
+        return await self._call(timeout).snapshots.take(workspace, checkpoint, recovered, name, ttl, user)
 
     async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         await self._call(timeout).workspaces.take_over(workspace, writer, user)
@@ -255,6 +270,7 @@ class AsyncMounted:
 
     targets: tuple[str, ...]
     commits: Mapping[str, str]
+    workspaces: Mapping[str, str]
     changes_lost: Mapping[str, Loss]
     _scope: Scope = field(repr=False)
     _client: AsyncClient = field(repr=False, compare=False)

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from node_mounts import ApiError, Client, Empty, HeldError, Home, PolicyDeniedError, TargetTakenError
+from node_mounts import ApiError, Client, Empty, HeldError, Home, PolicyDeniedError, SnapshotCopy, TargetTakenError, Workspace
 
 pod, namespace = "own", "datalayer-runtimes"
 home, work = Home("home", "home/users/$(user)"), Empty("work", size="64Mi")
@@ -25,8 +25,15 @@ with mounts.mount(pod, work):
         mounts.mount(pod, Home("work", home.path))
     with pytest.raises(ApiError, match=r"(?s)Forbidden.*hint: .*omit user="):
         mounts.mount(pod, home, user="ada")
-    with mounts.fork(mounts.snapshot(pod, "work"), pod, target="copy"):
-        assert run("cat work/file copy/file") == "draft\ndraft\n"
+with mounts.mount(pod, Workspace("notes", "own-notes", size="64Mi", temporary=True)):
+    run("echo one >notes/file")
+    with mounts.fork("own-notes", pod, name="own-fork", target="fork"):
+        run("echo two >>fork/file")
+    mounts.pin("own-notes", mounts.promote("own-notes", "own-fork").previous)
+    with mounts.mount(pod, SnapshotCopy("copy", mounts.snapshot(pod, "notes").name)):
+        assert run("cat notes/file copy/file") == 2 * "one\ntwo\n"
+mounts.delete_workspace("own-fork")
+mounts.delete_workspace("own-notes")
 assert run("ls") == ""
 assert [(copy.target, copy.mounted) for copy in mounts.copies(pod)] == [("copy", False), ("work", False)]
 

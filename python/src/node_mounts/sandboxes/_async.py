@@ -1,6 +1,6 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, overload
 
 from k8s_agent_sandbox.async_connector import AsyncSandboxConnector
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox as SdkSandbox
@@ -88,6 +88,10 @@ class AsyncSandbox(SdkSandbox):
         return _Commands(self, self._runtime)
 
     @property
+    def workspaces(self) -> Mapping[str, str]:
+        return self._session.workspaces()
+
+    @property
     def changes_lost(self) -> Mapping[str, Loss]:
         return self._session.changes_lost
 
@@ -109,9 +113,27 @@ class AsyncSandbox(SdkSandbox):
     async def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
         return await self._claims.rewind(self._runtime, checkpoint, target, timeout)
 
-    async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "AsyncSandbox":
-        forked: AsyncSandbox = await self._claims.fork(self._session, checkpoint, timeout)
-        return forked
+    @overload
+    async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "AsyncSandbox": ...
+
+    @overload
+    async def fork(
+        self, checkpoint: Checkpoint | int | None = None, *, count: int, timeout: float = 600
+    ) -> list["AsyncSandbox"]: ...
+
+    async def fork(
+        self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: float = 600
+    ) -> Any:
+        return await self._claims.fork(self, checkpoint, count, timeout)
+
+    async def promote(self, winner: "AsyncSandbox", *, target: str | None = None, timeout: float = 600) -> Rewound:
+        return await self._claims.promote(self._runtime, winner, target, timeout)
+
+    async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+        await self._session.pin(checkpoint, target, timeout)
+
+    async def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+        await self._session.unpin(checkpoint, target, timeout)
 
     async def diff(
         self,
@@ -142,7 +164,7 @@ class AsyncSandbox(SdkSandbox):
             self.claim_name = None  # the SDK deletes by name, which is now another claim's
         await super().terminate()
         if self._is_bound:
-            await self._session.until_saved(timeout)
+            await self._session.finish(timeout)
 
 
 class AsyncSandboxClient(SdkClient[AsyncSandbox]):

@@ -12,24 +12,28 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from k8s_agent_sandbox.exceptions import SandboxNotFoundError
+from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
 
-from .._api import CLAIMS, unless_not_found
+from .._api import BINDINGS, CLAIMS, unless_not_found
 from .._bindings import Binding
-from .._errors import NodeMountsError, invalid_argument, mount_error
-from .._mounts import ROOT_TARGET, Mount
-from .._operations import Operations, check_mounts
+from .._errors import ApiError, NodeMountsError, invalid_argument, mount_error
+from .._mounts import ROOT_TARGET, Mount, check_mounts, generated_names
+from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
 from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, digest
 from ._root import RootRewind, check_root
 from ._runtime import Runtime
 from ._sdk import result_of
 from ._session import Session, bindings_of, has_ended
+from ._temporary import delete_generated
 
 # A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
 DEFAULT_LIFETIME = 8 * 3600
 TOKEN_KEY_VARIABLE = "NODE_MOUNTS_TOKEN_KEY"
 # How long a failed call tries to delete its claim, which otherwise expires.
 RELEASE_TIMEOUT = 10
+# How long a failed call waits for the purge of the workspaces that it has created, which continues without it.
+PURGE_TIMEOUT = 60
 # How long the end of a sandbox waits for its final saves.
 END_TIMEOUT = 600
 
@@ -135,24 +139,29 @@ class Claims:
         call_id = secrets.token_hex(8)
         labels = (request.options.get("labels") or {}) | request.labels(self._policy) | {CALL_LABEL: call_id}
         options = request.options | {"labels": labels, "shutdown_after_seconds": self._lifetime_of(request)}
-        sandbox = None
+        created = []
         try:
             timeout = math.ceil(request.timeout)
             sandbox = await result_of(self._sdk.create_sandbox(request.warmpool, request.namespace, timeout, **options))
+            created.append(sandbox)
             api = self._call(request.timeout).api
             claim = await api.get(CLAIMS, request.namespace, sandbox.claim_name)
             is_adopted = claim["metadata"].get("labels", {}).get(CALL_LABEL) != call_id
             if is_adopted:
                 _check_user(claim, await bindings_of(api, claim), request.user)
             session = Session(self._call, claim, request.user)
-            if request.mounts:
-                await session.mount(request.mounts, deadline - time.monotonic(), is_new=not is_adopted)
+            if request.mounts and is_adopted:
+                await session.mount(request.mounts, deadline - time.monotonic())
+            elif request.mounts:
+                wait = await session.request_first_mounts(request.mounts, deadline - time.monotonic())
+                await wait()
             if is_adopted:
                 await session.attach(request.timeout)
             sandbox = await self._bind(sandbox, session)
+            created = [sandbox]
             await check_root(sandbox._runtime)
         except BaseException as error:
-            await self._release(request.namespace, call_id, sandbox, error)
+            await self._release(request, call_id, created, error)
             raise
         return sandbox
 
@@ -168,17 +177,25 @@ class Claims:
         lifetime = request.options.get("shutdown_after_seconds")
         return self._lifetime if lifetime is None else lifetime
 
-    async def _release(self, namespace: str, call_id: str, sandbox: Any, cause: BaseException) -> None:
-        """Deletes the claim that a call has created, unless another call has continued it."""
+    async def _release(self, request: Request, call_id: str, sandboxes: Sequence[Any], cause: BaseException) -> None:
+        """Deletes the claims and the nameless workspaces of a failed call, unless another call has continued them."""
         api = self._call(RELEASE_TIMEOUT).api
+        generated: list[str] = []
         try:
-            for claim in await api.list(CLAIMS, namespace, f"{CALL_LABEL}={call_id}"):
+            claims = await api.list(CLAIMS, request.namespace, f"{CALL_LABEL}={call_id}")
+            for claim in claims:
+                if names := generated_names(request.mounts, claim["metadata"]["uid"], request.user):
+                    generated += names.values()
+                    for binding in await bindings_of(api, claim):  # its templates could still create them
+                        await api.delete(BINDINGS, binding.object)
                 await api.delete(CLAIMS, claim)
                 cause.add_note(f"The SandboxClaim {claim['metadata']['name']} was released.")
-                if sandbox is not None:
-                    await result_of(sandbox.terminate())  # so that the SDK forgets it
+            for sandbox in sandboxes if claims else ():
+                sandbox._is_bound = False  # a temporary workspace with a name may contain earlier work, and must stay
+                await result_of(sandbox.terminate())  # so that the SDK forgets it
+            await delete_generated(self._call(PURGE_TIMEOUT).api, request.namespace, generated)
         except Exception as error:
-            cause.add_note(f"A SandboxClaim may stay until it expires: {error}")
+            cause.add_note(f"A SandboxClaim or a temporary workspace may stay until it expires: {error}")
 
     async def get(self, name: str, namespace: str | None, user: str | None, timeout: int, options: Json) -> Any:
         """Returns a sandbox that exists, with the user and the mounts that it has."""
@@ -220,13 +237,14 @@ class Claims:
             with unless_not_found():
                 api = self._call(END_TIMEOUT).api
                 claim = await api.get(CLAIMS, namespace, name)
+                bindings = await bindings_of(api, claim)
                 if user is not None:
-                    _check_user(claim, await bindings_of(api, claim), user)
-                session = Session(self._call, claim, user)
+                    _check_user(claim, bindings, user)
+                session = Session(self._call, claim, user or min(_users_of(bindings), default=None))
                 await session.delete_claim(END_TIMEOUT)
             await result_of(self._sdk.delete_sandbox(name, namespace))
             if session:
-                await session.until_saved(END_TIMEOUT)
+                await session.finish(END_TIMEOUT)
         except NodeMountsError as error:
             logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
 
@@ -238,24 +256,72 @@ class Claims:
         target = session.target_of(target, checkpoint)
         if target != ROOT_TARGET:
             return await self._call(timeout).history.rewind(session.workspace_at(target), checkpoint, session.user)
-        # While the sandbox has no claim, an equal call would create a second one.
-        async with self._one_at_a_time(session.labels.get(REQUEST_LABEL, session.claim.name)):
-            return await RootRewind(runtime, self._call, timeout).run(checkpoint)
+        async with self._changing_root(runtime, timeout) as root:
+            return await root.rewind(checkpoint)
 
-    async def fork(self, origin: Session, checkpoint: Checkpoint | int | None, timeout: float) -> Any:
-        spec = origin.claim_spec
-        pod = spec.get("additionalPodMetadata", {})  # a NetworkPolicy may select its labels
-        options = {
-            "pod_labels": pod.get("labels"),
-            "pod_annotations": pod.get("annotations"),
-            "env": {variable["name"]: variable["value"] for variable in spec.get("env", [])},
-            "volume_claim_templates": spec.get("volumeClaimTemplates"),
-        }
+    async def promote(self, runtime: Runtime, winner: Any, target: str | None, timeout: float) -> Rewound:
+        if not hasattr(winner, "_session"):
+            raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
         deadline = time.monotonic() + timeout
-        async with origin.forked_mounts(checkpoint, timeout) as mounts:
-            warmpool = spec["warmPoolRef"]["name"]
-            request = Request(warmpool, origin.claim.namespace, origin.user, mounts, origin.workdir(), timeout, options)
-            return await self._create_new(request, deadline)
+        session = runtime.session
+        await session.load(timeout)
+        target = session.target_of(target)
+        workspace = session.workspace_at(target)
+        fork = await winner._session.checkpoint(None, target, timeout)
+        if target != ROOT_TARGET:
+            return await self._call(deadline - time.monotonic()).history.promote(workspace, fork, session.user)
+        async with self._changing_root(runtime, deadline - time.monotonic()) as root:
+            return await root.promote(fork)
+
+    @asynccontextmanager
+    async def _changing_root(self, runtime: Runtime, timeout: float) -> AsyncIterator[RootRewind]:
+        """Makes equal calls wait. While the sandbox has no claim, they would create a second one."""
+        async with self._one_at_a_time(runtime.session.labels.get(REQUEST_LABEL, runtime.session.claim.name)):
+            yield RootRewind(runtime, self._call, timeout)
+
+    async def fork(self, sandbox: Any, checkpoint: Checkpoint | int | None, count: int | None, timeout: float) -> Any:
+        """Requests all claims, and then all mounts, before it waits, so that the forks start concurrently."""
+        if count is not None and (type(count) is not int or count < 1):
+            raise invalid_argument("count", "the count must be a positive integer")
+        deadline = time.monotonic() + timeout
+        origin: Session = sandbox._session
+        namespace = origin.claim.namespace
+        api = self._call(timeout).api
+        mounts = await origin.forked_mounts(checkpoint, timeout)
+        warmpool = origin.claim_spec["warmPoolRef"]["name"]
+        request = Request(warmpool, namespace, origin.user, mounts, origin.workdir(), timeout, {})
+        call_id = secrets.token_hex(8)
+        names = [f"sandbox-fork-{call_id}-{number}" for number in range(count or 1)]
+        forks = []
+        waits = []
+        try:
+            for name in names:
+                await self._claim_like(origin, name, request.labels(self._policy) | {CALL_LABEL: call_id}, timeout)
+            for name in names:
+                remaining = math.ceil(deadline - time.monotonic())
+                await result_of(sandbox.k8s_helper.wait_for_claim_ready(name, namespace, remaining))
+                session = Session(self._call, await api.get(CLAIMS, namespace, name), origin.user)
+                if mounts:
+                    waits.append(await session.request_first_mounts(mounts, deadline - time.monotonic()))
+                forks.append(await self._bind(await result_of(self._sdk.get_sandbox(name, namespace)), session))
+            for wait in waits:
+                await wait()
+            for fork in forks:
+                await check_root(fork._runtime)
+        except BaseException as error:
+            await self._release(request, call_id, forks, error)
+            raise
+        return forks[0] if count is None else forks
+
+    async def _claim_like(self, origin: Session, name: str, labels: dict[str, str], timeout: float) -> None:
+        """Creates a claim with the origin's spec. The SDK's create_sandbox would also wait for its Pod."""
+        metadata = {"namespace": origin.claim.namespace, "name": name, "labels": labels}
+        spec = origin.claim_spec | {"lifecycle": construct_sandbox_claim_lifecycle_spec(self._lifetime)}
+        try:
+            await self._call(timeout).api.create(CLAIMS, metadata, spec)
+        except ApiError as error:
+            if error.reason != "AlreadyExists":  # after a lost response
+                raise
 
 
 def _checked(mounts: Sequence[Mount]) -> tuple[Mount, ...]:

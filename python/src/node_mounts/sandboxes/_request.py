@@ -17,6 +17,8 @@ WORKDIR_LABEL = "mounts.datalayer.io/workdir-digest"
 REQUEST_LABEL = "mounts.datalayer.io/request-digest"
 # A random value for each call. With it, a call that fails finds the claim that it has created, and no other.
 CALL_LABEL = "mounts.datalayer.io/call"
+# On a claim that a root's move has created: the UID of the sandbox's first claim, from which names are generated.
+FIRST_UID_LABEL = "mounts.datalayer.io/first-uid"
 
 
 def digest(value: object) -> str:
@@ -61,8 +63,8 @@ class Request:
 
     def is_exclusive(self) -> bool:
         """Reports whether a second sandbox for this request could only wait for the workspaces of the first."""
-        has_workspace = any("workspace" in entry for entry in self.entries().values())
-        return has_workspace and self.options.get("claim_name") is None
+        names_workspace = any(entry.get("workspace", {}).get("name") for entry in self.entries().values())
+        return names_workspace and self.options.get("claim_name") is None
 
     def labels(self, policy: str) -> dict[str, str]:
         workdir = self.workdir or default_workdir(self.entries())

@@ -2,14 +2,14 @@
 
 import time
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from .._api import CLAIMS, SANDBOXES, WORKSPACES, Api, unless_not_found
-from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, mount_error
+from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, invalid_argument, mount_error
 from .._mounts import ROOT_TARGET, Mount
 from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
-from ._request import CALL_LABEL, WORKDIR_LABEL, digest
+from ._request import CALL_LABEL, FIRST_UID_LABEL, WORKDIR_LABEL, digest
 from ._runtime import PROGRAM_VARIABLE, Runtime
 from ._session import bindings_of, find_checkpoint
 
@@ -48,7 +48,7 @@ def _problem(reason: str, output: str) -> NodeMountsError:
 
 
 class RootRewind:
-    """One rewind of a root. Where processes run in that, it continues in another Pod, under the same claim's name.
+    """One rewind or promotion of a root. If processes run there, it moves to another Pod, under the same claim name.
 
     No process may outlive the rewind: under gVisor it would not prevent it, and could write into the result.
     """
@@ -65,23 +65,39 @@ class RootRewind:
     def _call(self) -> Operations:
         return self._new_call(self._remaining())
 
-    async def run(self, checkpoint: Checkpoint | int) -> Rewound:
+    async def rewind(self, checkpoint: Checkpoint | int) -> Rewound:
         workspace = self._session.workspace_at(ROOT_TARGET)
+        return await self._run(
+            lambda: self._call().history.rewind(workspace, checkpoint, self._session.user),
+            lambda: self._find_risk_to(checkpoint, workspace),
+        )
+
+    async def promote(self, fork: Checkpoint) -> Rewound:
+        workspace = self._session.workspace_at(ROOT_TARGET)
+        return await self._run(
+            lambda: self._call().history.promote(workspace, fork, self._session.user),
+            lambda: self._check_related(fork, workspace),
+        )
+
+    async def _run(
+        self, rewind: Callable[[], Awaitable[Rewound]], find_risk: Callable[[], Awaitable[str | None]]
+    ) -> Rewound:
+        """`find_risk` returns or raises a reason not to end the Pod."""
         holders = await self._find_holders()
         if not holders:
             try:
                 with self._runtime.rewinding():
-                    return await self._call().history.rewind(workspace, checkpoint, self._session.user)
+                    return await rewind()
             except WorkspaceBusyError as error:  # a process has just started, or is in another container
                 holders = error.message
         api = self._call().api
         claim = await self._session.read_claim(api)
-        obstacle = await self._find_what_ends_with_pod(api, claim) or await self._find_risk_to(checkpoint, workspace)
+        obstacle = await self._find_what_ends_with_pod(api, claim) or await find_risk()
         if obstacle:
             refusal = mount_error("WorkspaceBusy", f"{holders}, and it cannot move: {obstacle}", ROOT_TARGET)
-            refusal.remedy = "Stop the processes, and repeat the call. Or call terminate(), and then Client.rewind()."
+            refusal.remedy = "Stop the processes, and repeat the call."
             raise refusal
-        return await self._move(claim, checkpoint, workspace)
+        return await self._move(claim, rewind)
 
     async def _find_holders(self) -> str | None:
         """Says what may keep the root in use."""
@@ -118,14 +134,22 @@ class RootRewind:
             return f"its final save could displace the checkpoint {target.number}, unless keep_last= is {needed}"
         return None
 
-    async def _move(self, claim: Json, checkpoint: Checkpoint | int, workspace: str) -> Rewound:
+    async def _check_related(self, fork: Checkpoint, workspace: str) -> None:
+        """The controller refuses an unrelated fork too, but by then the sandbox's processes would have ended."""
+        workspaces = self._call().workspaces
+        own = await workspaces.status(workspace, self._session.user)
+        other = await workspaces.status(f"{fork.namespace}/{fork.workspace}", self._session.user)
+        if other.parent != (own.parent or own.name):
+            raise invalid_argument("winner", f"{other.name} is not a fork of {own.name}", ROOT_TARGET)
+
+    async def _move(self, claim: Json, rewind: Callable[[], Awaitable[Rewound]]) -> Rewound:
         mounts = await self._session.mounts_in_place(self._remaining())
         outcome = "Unless checkpoints() shows the rewind, it has not happened."
         try:
             with self._runtime.rewinding():
                 await self._end_pod(claim)
                 try:
-                    rewound = await self._call().history.rewind(workspace, checkpoint, self._session.user)
+                    rewound = await rewind()
                 except NodeMountsError:
                     await self._continue_in_another_pod(claim, mounts)  # with the files as they were
                     raise
@@ -153,6 +177,7 @@ class RootRewind:
         session = self._session
         metadata = _metadata_to_repeat(claim["metadata"])
         metadata["labels"][WORKDIR_LABEL] = digest(session.workdir())
+        metadata["labels"][FIRST_UID_LABEL] = session.first_uid
         session.continue_in(await self._call().api.create(CLAIMS, metadata, claim["spec"]))
         try:
             await session.mount(mounts, self._remaining())
@@ -160,6 +185,7 @@ class RootRewind:
         finally:
             if self._runtime.is_terminated:  # that call may have seen only the old claim
                 await session.delete_claim(CONTINUE_TIMEOUT)
+                await session.finish(CONTINUE_TIMEOUT)
 
 
 def _metadata_to_repeat(metadata: Json) -> Json:

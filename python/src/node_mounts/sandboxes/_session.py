@@ -1,22 +1,21 @@
 """One sandbox as Kubernetes sees it: its claim, its mounts, their history, and their final save."""
 
-import secrets
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from .._api import CLAIMS, WORKSPACES, Api, unless_not_found
 from .._bindings import Binding, Entries
-from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
+from .._errors import api_error, invalid_argument, mount_error
 from .._export import Export
-from .._forks import FOR_FORKS_SUFFIX, MAX_WAIT, SLACK
-from .._mounts import ROOT_TARGET, Fork, Mount
-from .._operations import Operations
+from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
+from .._operations import Operations, Wait
 from .._scope import claim_scope, find_access, find_pod, get_claim, is_same_user, list_bindings, list_related_bindings
-from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary, Snapshot
-from .._writes import Races, object_name
-from ._request import WORKDIR_LABEL, default_workdir, digest, is_copy
+from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
+from .._writes import Races
+from ._request import FIRST_UID_LABEL, WORKDIR_LABEL, default_workdir, digest, is_copy
+from ._temporary import delete_released, find_temporary
 
 
 async def bindings_of(api: Api, claim: Json) -> list[Binding]:
@@ -68,6 +67,7 @@ class Session:
         self.claim = Claim(metadata["name"], metadata["namespace"], metadata["uid"])
         self.claim_spec: Json = claim["spec"]
         self.labels: dict[str, str] = metadata.get("labels", {})
+        self.first_uid: str = self.labels.get(FIRST_UID_LABEL, metadata["uid"])
         self.user = user
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
@@ -78,6 +78,8 @@ class Session:
         self.changes_lost: dict[str, Loss] = {}
         self._object = claim
         self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
+        # The UIDs of its temporary workspaces, by name. After an expiry, no MountBinding is left that names them.
+        self._temporary: dict[str, str] = {}
 
     def workdir(self) -> str | None:
         """Returns the target in which commands start, or None until a directory is mounted. It never changes again."""
@@ -101,6 +103,10 @@ class Session:
         """Takes over the mounts of earlier calls, from any process."""
         await self.load(timeout)
         self._require(self.entries)
+        self._temporary = await self._find_temporary(self.entries, timeout)
+
+    async def _find_temporary(self, entries: Entries, timeout: float) -> dict[str, str]:
+        return await find_temporary(self._call(timeout), self.claim.namespace, entries.values(), self.user)
 
     async def own_bindings(self, timeout: float) -> list[Binding]:
         call = self._call(timeout)
@@ -145,16 +151,24 @@ class Session:
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
 
-    async def mount(self, mounts: Sequence[Mount], timeout: float, *, is_new: bool = False) -> None:
-        call = self._call(timeout)
-        if is_new:
-            _, _, losses, _ = await call.mount_into_new(self._object, mounts, self.user)
-        else:
-            _, _, losses, _ = await call.mount(self.claim, mounts, self.user)
+    async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
+        check_mounts(mounts)
+        mounts = with_names(mounts, self.first_uid, self.user)
+        await self._add(mounts, partial(self._call(timeout).mount, self.claim, mounts, self.user), timeout)
+
+    async def request_first_mounts(self, mounts: Sequence[Mount], timeout: float) -> Callable[[], Awaitable[None]]:
+        """Requests the mounts of a claim that the caller has just created. The result waits for them."""
+        mounts = with_names(mounts, self.first_uid, self.user)
+        wait = await self._call(timeout).request_in_new(self._object, mounts, self.user)
+        return partial(self._add, mounts, wait, timeout)
+
+    async def _add(self, mounts: Sequence[Mount], wait: Wait, timeout: float) -> None:
+        *_, losses, _ = await wait()
         added = {mount.target: mount.to_dict() for mount in mounts}
         self.entries = self.entries | added
         self._require(added)
         self.changes_lost = self.changes_lost | dict(losses)
+        self._temporary |= await self._find_temporary(added, timeout)
 
     async def unmount(self, targets: Sequence[str], timeout: float) -> None:
         if self._workdir in targets:
@@ -164,6 +178,8 @@ class Session:
         # Even if the call fails because a process holds the mount, commands must run, so that one can end it.
         self.required = self.required.difference(targets)
         await self._call(timeout).unmount(self.claim, targets, self.user)
+        unmounted = {self.workspaces().get(target) for target in targets}
+        self._temporary = {name: uid for name, uid in self._temporary.items() if name not in unmounted}
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
 
     async def extend(self, seconds: int, timeout: float) -> None:
@@ -183,13 +199,18 @@ class Session:
                 return
 
     async def delete_claim(self, timeout: float) -> bool:
-        """Notes what until_saved waits for, and deletes the claim. Returns False if a later one has its name."""
+        """Notes what `finish` acts on, and deletes the claim. Returns False if a later one has its name."""
         api = self._call(timeout).api
-        for binding in await bindings_of(api, self._object):
+        bindings = await bindings_of(api, self._object)
+        with unless_not_found():
+            if not has_ended(await get_claim(api, self.claim)):  # then the bindings were complete
+                current = {target: entry for binding in bindings for target, entry in binding.entries.items()}
+                self._temporary = await self._find_temporary(current, timeout)
+        for binding in bindings:
             self._unsaved |= {status["name"]: status for status in binding.workspace_statuses if "writer" in status}
         # The MountBindings of a claim that has expired are gone, although its Pod may still be saving.
         pod = self._object.get("status", {}).get("sandbox", {}).get("name")
-        for name in set(self._workspaces().values()) - self._unsaved.keys():
+        for name in set(self.workspaces().values()) - self._unsaved.keys():
             with unless_not_found():
                 status = (await api.get(WORKSPACES, self.claim.namespace, name))["status"]
                 if "writer" in status and status.get("podName") == pod:
@@ -203,14 +224,21 @@ class Session:
             await workspaces.warn_of_loss(name, self.claim.namespace)
             self._unsaved.pop(name, None)
 
-    def _workspaces(self) -> dict[str, str]:
+    async def finish(self, timeout: float) -> None:
+        """Follows delete_claim if the sandbox ends for good, and does not move to another Pod."""
+        api = self._call(timeout).api
+        await self.until_saved(timeout)
+        await delete_released(api, self.claim, self._temporary, self.user)
+        self._temporary = {}
+
+    def workspaces(self) -> dict[str, str]:
         """Returns the names by target."""
         return {target: entry["workspace"]["name"] for target, entry in self.entries.items() if "workspace" in entry}
 
     def target_of(self, target: str | None, checkpoint: Checkpoint | int | None = None) -> str:
         """Returns the target that a call means: the one that it names, that of its checkpoint, or the workdir."""
         if target is None and isinstance(checkpoint, Checkpoint):
-            target = next((t for t, name in self._workspaces().items() if name == checkpoint.workspace), None)
+            target = next((t for t, name in self.workspaces().items() if name == checkpoint.workspace), None)
         target = target or self.workdir()
         if target is None or not is_copy(self.entries.get(target, {})):
             remedy = "Mount a Workspace, or pass its target as target=."
@@ -219,77 +247,58 @@ class Session:
 
     def workspace_at(self, target: str) -> str:
         """Returns "NAMESPACE/NAME"."""
-        if name := self._workspaces().get(target):
+        if name := self.workspaces().get(target):
             return f"{self.claim.namespace}/{name}"
-        remedy = "To keep the changes of a fork or another copy, call patch(), or Client.snapshot()."
-        raise invalid_argument("target", "only a workspace has checkpoints", target, remedy)
+        raise mount_error("NotAWorkspace", "a plain copy is not stored, so it has no checkpoints, diff or fork", target)
+
+    async def _find_workspace(self, target: str | None, checkpoint: Checkpoint | int | None, timeout: float) -> str:
+        await self.load(timeout)
+        return self.workspace_at(self.target_of(target, checkpoint))
 
     async def checkpoint(self, note: str | None, target: str | None, timeout: float) -> Checkpoint:
-        await self.load(timeout)
-        return await self._call(timeout).history.save(self.workspace_at(self.target_of(target)), note, self.user)
+        workspace = await self._find_workspace(target, None, timeout)
+        return await self._call(timeout).history.save(workspace, note, self.user)
 
     async def checkpoints(self, target: str | None, timeout: float) -> list[Checkpoint]:
-        await self.load(timeout)
-        workspace = self.workspace_at(self.target_of(target))
+        workspace = await self._find_workspace(target, None, timeout)
         return await self._call(timeout).export(None, workspace, self.user).checkpoints()
 
+    async def pin(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> None:
+        workspace = await self._find_workspace(target, checkpoint, timeout)
+        await self._call(timeout).history.pin(workspace, checkpoint, self.user)
+
+    async def unpin(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> None:
+        workspace = await self._find_workspace(target, checkpoint, timeout)
+        await self._call(timeout).history.unpin(workspace, checkpoint, self.user)
+
     async def diff(self, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float) -> Diff:
-        async with self._present_state(since, target, timeout) as export:
-            return await export.diff(ignored=ignored)
+        export = await self._present_state(since, target, timeout)
+        return await export.diff(ignored=ignored)
 
     async def patch(
         self, to: Output, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float
     ) -> PatchSummary:
-        async with self._present_state(since, target, timeout) as export:
-            return await export.patch(to, ignored=ignored)
+        export = await self._present_state(since, target, timeout)
+        return await export.patch(to, ignored=ignored)
 
-    @asynccontextmanager
-    async def _present_state(
-        self, since: Checkpoint | int | None, target: str | None, timeout: float
-    ) -> AsyncIterator[Export]:
-        """Stores a copy as it is now, because only the store can be read."""
+    async def _present_state(self, since: Checkpoint | int | None, target: str | None, timeout: float) -> Export:
+        """Saves a workspace, because only the store can be read."""
         call = self._call(timeout)
-        await self.load(timeout)
-        target = self.target_of(target, since)
-        if target in self._workspaces() or since is not None:
-            workspace = self.workspace_at(target)
-            yield call.export(None, workspace, self.user, await call.history.save(workspace, None, self.user), since)
-            return
-        async with self._snapshot_of(target, timeout) as snapshot:
-            yield call.export(snapshot, None, self.user)
+        workspace = await self._find_workspace(target, since, timeout)
+        return call.export(None, workspace, self.user, await call.history.save(workspace, None, self.user), since)
 
-    @asynccontextmanager
-    async def _snapshot_of(self, target: str, timeout: float) -> AsyncIterator[Snapshot]:
-        """Takes a snapshot that no policy shares, and that is purged after the block, or else after its TTL."""
-        name = object_name(self.claim.name, secrets.token_hex(5) + FOR_FORKS_SUFFIX)
-        ttl = timedelta(seconds=min(timeout, MAX_WAIT) + SLACK)
-        try:
-            yield await self._call(timeout).snapshots.of_copy(self.claim, target, name, ttl, self.user)
-        finally:
-            with suppress(NodeMountsError):  # with the timeout 0, it does not wait for the purge
-                await self._call(0).snapshots.delete(f"{self.claim.namespace}/{name}", retain=False)
-
-    @asynccontextmanager
-    async def forked_mounts(self, checkpoint: Checkpoint | int | None, timeout: float) -> AsyncIterator[list[Mount]]:
-        """Returns the same mounts, with a fork in place of each writable copy. They can be mounted during the block."""
+    async def forked_mounts(self, checkpoint: Checkpoint | int | None, timeout: float) -> list[Mount]:
+        """Returns the same mounts, with a nameless fork in place of each workspace."""
         call = self._call(timeout)
-        await self.load(timeout)
+        mounts = {mount.target: mount for mount in await self.mounts_in_place(timeout)}
         self.check_required()
+        workspaces = {target: self.workspace_at(target) for target, mount in mounts.items() if is_copy(mount.to_dict())}
         chosen = {} if checkpoint is None else await self._resolve(checkpoint, timeout)
-        mounts: list[Mount] = []
-        async with AsyncExitStack() as snapshots:
-            for target, entry in self.entries.items():
-                if not is_copy(entry):
-                    mounts.append(_SameMount(target, entry))
-                    continue
-                source: Snapshot | Checkpoint
-                if "workspace" in entry:
-                    source = chosen.get(target) or await call.history.save(self.workspace_at(target), None, self.user)
-                else:
-                    source = await snapshots.enter_async_context(self._snapshot_of(target, timeout))
-                name, _ = await call.forks.find_source(source, self.claim.namespace, target, self.user)
-                mounts.append(Fork(target, name, allow_exec=entry.get("allowExec"), owner=entry.get("owner")))
-            yield mounts
+        for target, workspace in workspaces.items():
+            start = chosen.get(target) or await call.history.save(workspace, None, self.user)
+            entry = mounts[target].to_dict()
+            mounts[target] = Workspace(target, fork=start, allow_exec=entry.get("allowExec"), owner=entry.get("owner"))
+        return list(mounts.values())
 
     async def _resolve(self, checkpoint: Checkpoint | int, timeout: float) -> dict[str, Checkpoint]:
         """Returns a checkpoint by the target of its workspace."""

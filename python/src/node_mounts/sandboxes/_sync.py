@@ -1,6 +1,6 @@
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, overload
 
 from k8s_agent_sandbox.commands.command_executor import CommandExecutor
 from k8s_agent_sandbox.connector import SandboxConnector
@@ -92,6 +92,11 @@ class Sandbox(SdkSandbox):
         return _Commands(self, self._runtime)
 
     @property
+    def workspaces(self) -> Mapping[str, str]:
+        """The names of its workspaces, by target, for the calls of `Client`."""
+        return self._session.workspaces()
+
+    @property
     def changes_lost(self) -> Mapping[str, Loss]:
         """The workspaces that were resumed without their last changes, by target."""
         return self._session.changes_lost
@@ -120,13 +125,38 @@ class Sandbox(SdkSandbox):
         """
         return run_blocking(self._claims.rewind(self._runtime, checkpoint, target, timeout))
 
-    def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "Sandbox":
-        """Returns another sandbox of the same pool, user and mounts, with a private fork of each writable copy.
+    @overload
+    def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "Sandbox": ...
 
-        Each starts from its present state, or a workspace from its `checkpoint`. The forks end with their Pod.
+    @overload
+    def fork(
+        self, checkpoint: Checkpoint | int | None = None, *, count: int, timeout: float = 600
+    ) -> list["Sandbox"]: ...
+
+    def fork(
+        self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: float = 600
+    ) -> Any:
+        """Returns another sandbox, or a list of `count`, with the same pool and mounts, and a fork of each workspace.
+
+        Each workspace is saved once, unless `checkpoint` is one of its own. A plain copy raises NotAWorkspaceError.
+        If the call fails or is interrupted, it deletes all sandboxes and forks that it has created.
         """
-        forked: Sandbox = run_blocking(self._claims.fork(self._session, checkpoint, timeout))
-        return forked
+        return run_blocking(self._claims.fork(self, checkpoint, count, timeout))
+
+    def promote(self, winner: "Sandbox", *, target: str | None = None, timeout: float = 600) -> Rewound:
+        """Replaces the files of one workspace with those of its fork in `winner`, which it saves first.
+
+        Nothing is merged, and `winner` keeps running. A promotion treats processes, and is undone, as a `rewind`.
+        """
+        return run_blocking(self._claims.promote(self._runtime, winner, target, timeout))
+
+    def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+        """Keeps a checkpoint until `unpin`. See `Client.pin`."""
+        run_blocking(self._session.pin(checkpoint, target, timeout))
+
+    def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+        """Removes a checkpoint's pin, if it has one."""
+        run_blocking(self._session.unpin(checkpoint, target, timeout))
 
     def diff(
         self,
@@ -136,7 +166,7 @@ class Sandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 600,
     ) -> Diff:
-        """Lists the changes until now, `since` a checkpoint or else since the commit or image. See `Client.diff`."""
+        """Lists the changes until now, `since` a checkpoint or else the fork, commit or image. See `Client.diff`."""
         return run_blocking(self._session.diff(since, target, ignored, timeout))
 
     def patch(
@@ -156,12 +186,15 @@ class Sandbox(SdkSandbox):
         run_blocking(self._session.extend(seconds, timeout))
 
     def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
-        """Deletes the claim, and waits for the final save of each workspace. Repeat the call to keep waiting."""
+        """Deletes the claim, waits for the final saves, and purges the sandbox's forks and other temporary workspaces.
+
+        Forks of this sandbox keep running. After a timeout, repeat the call to keep waiting.
+        """
         if self._is_bound and self.claim_name and not run_blocking(self._session.delete_claim(timeout)):
             self.claim_name = None  # the SDK deletes by name, which is now another claim's
         super().terminate()
         if self._is_bound:
-            run_blocking(self._session.until_saved(timeout))
+            run_blocking(self._session.finish(timeout))
 
 
 class SandboxClient(SdkClient[Sandbox]):

@@ -51,14 +51,19 @@ def measure_history(sandbox, user):
 
     output(sandbox, "echo shared >note")
     fork = measure_start("Fork", sandbox.fork, key=user.key, note="shared")
+    shared = sandbox.checkpoint()
+    measure_start("FurtherFork", lambda: sandbox.fork(shared), key=user.key, note="shared").terminate()
     verify_packages(fork)
     output(fork, "echo forked >attempt")
     with meter.measure("Diff"):
         changes = fork.diff()
-    listed_files = {(change.type, change.path) for change in changes if not change.path.endswith("/")}
-    wrong = listed_files ^ {("A", path) for path in [*FILE_SIZES, "note", "attempt"]}
-    assert not wrong, sorted(wrong)[:20]
+    assert [(change.type, change.path) for change in changes] == [("A", "attempt")], changes[:20]
+    output(fork, "echo promoted >attempt")
+    with meter.measure("Promote"):
+        sandbox.promote(fork)
     fork.terminate()
+    assert output(sandbox, "cat attempt") == "promoted"
+    verify_packages(sandbox)
 
     output(sandbox, "echo mistake >note")
     with meter.measure("Rewind"):

@@ -53,6 +53,9 @@ class User:
         self.call = {"user": self.name, "mounts": [KEYS, self.app]}
         self.set_keys(API_KEY=self.key)
 
+    def workspaces(self):
+        return {o["metadata"]["name"] for o in get("workspaces")["items"] if o["spec"].get("user") == self.name}
+
     def set_keys(self, **keys):
         metadata = {"name": f"{self.name}-keys", "labels": {"mounts.datalayer.io/mountable": "true"}}
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys}

@@ -143,19 +143,6 @@ def test_one_client_does_not_give_an_old_object_the_next_users_sandbox(sandboxes
     new.terminate()
 
 
-def test_forks_start_from_a_checkpoint_or_another_fork(sandboxes, ada):
-    sandbox = sandboxes.create_sandbox(POOL, **ada.call)
-    output(sandbox, "touch one")
-    first = sandbox.checkpoint()
-    output(sandbox, "touch two")
-    fork = sandbox.fork(first.number)
-    output(fork, "touch three")
-    assert output(fork.fork(), "echo * $API_KEY") == f"one three {ada.key}"
-    with pytest.raises(InvalidArgumentError, match="only a workspace has checkpoints"):
-        fork.rewind(first)
-    assert output(sandbox, "echo *") == "one two"
-
-
 def test_mistakes_have_their_reasons(sandboxes, ada):
     for arguments in ({"mounts": ada.app}, {"mounts": [KEYS, KEYS]}, {"mounts": [KEYS], "workdir": "keys"}, {"user": ""}):
         with pytest.raises(InvalidArgumentError):

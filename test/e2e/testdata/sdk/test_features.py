@@ -20,7 +20,7 @@ def test_the_page_works_as_printed(ada, capsys):
     page = Path(os.environ["REPOSITORY"], "docs/tasks/sandbox-sdk.md").read_text()
     code = re.findall("```python\n(.*?)```", page, re.DOTALL)[0].replace("assistants", POOL).replace("ada", ada.name)
     exec(code.replace("SandboxClient(", "SandboxClient(connection, "), {"connection": CONNECTION})
-    assert re.fullmatch(r"\[Change\(type='D', path='plan.txt', [^)]*\)\]\nb'step one'\n", capsys.readouterr().out)
+    assert re.fullmatch(r"\[Change\(type='D', path='plan.txt', [^)]*\)\]\nb'step one, step two'\n", capsys.readouterr().out)
 
 
 def test_commands_have_the_current_keys_and_files_do_not(sandboxes, ada):
@@ -102,11 +102,17 @@ def test_the_clients_mounts_are_saved_at_the_end_and_continue(ada):
         with ThreadPoolExecutor() as threads:
             second, repeated = threads.map(sandboxes.create_sandbox, [POOL, POOL])
         assert second is repeated
-        fork = second.fork()
-        output(fork, "echo forked >>word")
-        fork.patch(patch := io.BytesIO())
-        assert b"+last\n+forked\n" in patch.getvalue()
+        winner, loser = second.fork(count=2)
+        output(winner, "echo forked >>word")
+        winner.patch(patch := io.BytesIO())
+        assert b"\n last\n+forked\n" in patch.getvalue()
+        assert output(second, "cat word") == output(loser, "cat word") == "last"
+        promoted = second.promote(winner)
+        assert promoted.checkpoint.promoted_from == winner.workspaces["app"]
+        assert output(second, "cat word") == "last\nforked"
+        second.rewind(promoted.previous)
         assert output(second, "cat word") == "last"
+    assert ada.workspaces() == {ada.app.name}
 
 
 def test_a_failed_mount_keeps_its_reason_and_releases_the_claim(sandboxes, ada):

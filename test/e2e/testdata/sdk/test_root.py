@@ -9,7 +9,7 @@ from node_mounts import InvalidArgumentError, Root, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient
 from roots import MOUNT, changes, create, image, root_of, start_daemon
 
-OWNERS = "stat -c '%u:%g %a' /etc/new /var/db /var/db/table"
+OWNERS = "stat -c '%u:%g %a' /etc/new /var/db /var/db/table /opt/bin/tool"
 
 
 def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
@@ -49,15 +49,19 @@ def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
 def test_a_root_is_resumed_forked_and_rewound(sandboxes, ada):
     sandbox = create(sandboxes, ada, root_of(ada))
     output(sandbox, "echo new >/etc/new; mkdir -m 700 /var/db; echo 1 >/var/db/table; chown -R db:db /var/db")
-    output(sandbox, "mkdir -p /opt/bin; echo 'echo installed' >/opt/bin/tool; chmod +x /opt/bin/tool; rm /bin/vi")
+    output(sandbox, "mkdir -p /opt/bin; echo 'echo installed' >/opt/bin/tool; chmod 4755 /opt/bin/tool; rm /bin/vi")
     owners = output(sandbox, OWNERS)
     good = sandbox.checkpoint()
     fork = sandbox.fork()
     assert output(fork, f"{OWNERS}; tool; echo $PWD $FLAVOR") == f"{owners}\ninstalled\n/srv/app tiny"
     assert output(fork, "cat /etc/hostname") == fork.get_pod_name()
-    fork.terminate()
-
+    output(fork, "echo forked >/var/db/table")
+    assert changes(fork) == ["M var/db/table"]
     pod = sandbox.get_pod_name()
+    sandbox.promote(fork)
+    fork.terminate()
+    assert output(sandbox, f"{OWNERS}; cat /var/db/table /etc/hostname") == f"{owners}\nforked\n{pod}"
+
     output(sandbox, "echo 2 >/var/db/table")
     sandbox.rewind(good)
     assert output(sandbox, "cat /var/db/table /etc/hostname") == f"1\n{pod}"
@@ -97,7 +101,7 @@ def test_a_directory_that_the_pool_lacks_is_reported(sandboxes, ada):
     with pytest.warns(
         WorkspaceWarning, match=r'(?s)lacks /models,.*RUN \["node-mounts-sandbox","root","add","models"\]'
     ):
-        sandbox = create(sandboxes, ada, Root(image=image("models"), size="64Mi"))
+        sandbox = create(sandboxes, ada, Root(image=image("models"), size="64Mi", temporary=True))
     assert (
         output(sandbox, "echo $PWD; cat $NODE_MOUNTS_ROOT/models/weights; pwd -P")
         == f"/workspace\n42\n{MOUNT}/workspace"

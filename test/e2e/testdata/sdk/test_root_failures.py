@@ -9,6 +9,7 @@ from node_mounts import (
     CheckpointNotFoundError,
     Client,
     Empty,
+    InvalidArgumentError,
     NodeMountsError,
     PolicyDeniedError,
     Root,
@@ -16,7 +17,7 @@ from node_mounts import (
     Workspace,
     WorkspaceBusyError,
 )
-from roots import applied, cold_pool, create, pod_template, root_of, start_daemon
+from roots import applied, cold_pool, create, image, pod_template, root_of, start_daemon
 
 
 def restarts(pod):
@@ -69,6 +70,30 @@ def test_a_rewind_does_not_move_away_from_a_volume_of_the_pod(sandboxes, ada):
         with pytest.raises(WorkspaceBusyError, match="its volume results"):
             sandbox.rewind(good)
         sandbox.terminate()
+
+
+def test_a_promotion_moves_and_keeps_the_temporary_workspaces(sandboxes, ada):
+    scratch = Workspace("scratch", size="16Mi", temporary=True)
+    sandbox = create(sandboxes, ada, scratch, Root(image=image("tiny"), size="64Mi", temporary=True))
+    fork = sandbox.fork()
+    output(fork, "echo forked | tee state >/mnt/datalayer/scratch/file")
+    good = fork.checkpoint()
+    start_daemon(fork)
+    fork.rewind(good)
+    output(sandbox, "echo own >/mnt/datalayer/scratch/file")
+    start_daemon(sandbox)
+    pod = sandbox.get_pod_name()
+    with pytest.raises(InvalidArgumentError, match="is not a fork of"):
+        sandbox.promote(sandbox)
+    assert sandbox.get_pod_name() == pod
+
+    sandbox.promote(fork)
+    assert sandbox.get_pod_name() != pod
+    sandboxes.get_sandbox(sandbox.claim_name).mount(scratch)
+    assert output(sandbox, "cat state /mnt/datalayer/scratch/file") == "forked\nown"
+    sandbox.terminate()
+    fork.terminate()
+    assert ada.workspaces() == set()
 
 
 def start_move(threads, sandbox, checkpoint):
@@ -139,20 +164,20 @@ def test_a_root_survives_a_restart_of_the_container_and_an_eviction(sandboxes, a
     assert output(sandbox, "cat file /tmp/file; echo $FLAVOR; grep -c db.test /etc/hosts", timeout=180) == "work\ntemporary\ntiny\n1"
 
 
-def test_another_user_gets_a_fork_with_the_images_owners(sandboxes, ada):
+def test_another_user_gets_a_copy_of_a_snapshot_with_the_images_owners(sandboxes, ada):
     origin = create(sandboxes, ada, root_of(ada))
     output(origin, "echo root >/etc/sudoers; chmod 440 /etc/sudoers")
     snapshot = Client(policy="coding-agent", namespace=origin.namespace).snapshot(origin, "rootfs", user=ada.name)
     template = pod_template()
     template["spec"]["securityContext"] |= {"runAsUser": 70, "runAsGroup": 70}
     with cold_pool("db", template) as pool:
-        fork = create(sandboxes, ada, Root(snapshot=snapshot.name), pool=pool)
+        copy = create(sandboxes, ada, Root(snapshot=snapshot.name), pool=pool)
         assert (
-            output(fork, "id -un; echo $HOME; stat -c %U /etc/sudoers; touch /workspace/a /tmp/a")
+            output(copy, "id -un; echo $HOME; stat -c %U /etc/sudoers; touch /workspace/a /tmp/a")
             == "db\n/var/db\nroot"
         )
-        assert "Permission denied" in fork.commands.run("cat /etc/sudoers").stderr
-        fork.terminate()
+        assert "Permission denied" in copy.commands.run("cat /etc/sudoers").stderr
+        copy.terminate()
 
 
 def test_what_is_no_root_is_refused(sandboxes, ada):

@@ -87,7 +87,7 @@ def test_installed_software_and_a_database_survive_a_move_a_rewind_and_a_fork(sa
 
 
 def test_the_same_pool_serves_an_image_with_musl(sandboxes, ada):
-    sandbox = create(sandboxes, ada, Root(image=image("musl"), size="64Mi"))
+    sandbox = create(sandboxes, ada, Root(image=image("musl"), size="64Mi", temporary=True))
     assert output(sandbox, "echo $PWD $FLAVOR; lookup db.test nobody") == "/srv/app musl\n192.0.2.7 65534"
     assert changes(sandbox) == []
 
