@@ -25,19 +25,21 @@ def summary(tests):  # pytest's last line, without the duration
     return (tests.stdout or tests.stderr).strip().rpartition("\n")[2].split(" in ")[0]
 
 
-def attempt(command):
-    fork = sandbox.fork()
+def attempt(fork, command):
     fork.commands.run(command, timeout=600)
-    return fork, fork.commands.run(TEST, timeout=600)
+    return fork.commands.run(TEST, timeout=600)
 
 
 with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as sandboxes:  # its end ends the sandboxes
     sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[home, keys, app])
     print(sandbox.commands.run('echo "working in $PWD, ${API_KEY:+with a key}"').stdout, end="")
+    for pinned in (c for c in sandbox.checkpoints() if c.pinned):  # undoes the fix of an earlier run
+        sandbox.rewind(pinned)
+        sandbox.unpin(pinned)
     installed = sandbox.commands.run(INSTALL, timeout=600)
     if installed.exit_code != 0:
         sys.exit(installed.stderr)
-    sandbox.checkpoint("install the dependencies")
+    sandbox.pin(sandbox.checkpoint("install the dependencies"))
     sandbox.files.write("test_hero.py", TASK)
     print("with a new test:", summary(sandbox.commands.run(TEST, timeout=600)))
 
@@ -45,15 +47,14 @@ with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as san
     sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[home, keys, app])
     print("in the next sandbox:", summary(sandbox.commands.run(TEST, timeout=600)))
 
-    winner = None
-    with ThreadPoolExecutor() as threads:
-        for number, (fork, tests) in enumerate(threads.map(attempt, ATTEMPTS), 1):
-            print(f"attempt {number}, in its own fork:", summary(tests))
-            if tests.exit_code == 0:
-                winner = fork
-    if winner is None:
-        sys.exit("no attempt passes the tests")
-    written = winner.patch("fix.patch")
-    if written.warning:
-        print("warning:", written.warning, file=sys.stderr)
+    attempts = sandbox.fork(count=len(ATTEMPTS))
+    results = list(ThreadPoolExecutor().map(attempt, attempts, ATTEMPTS))
+    for number, tests in enumerate(results, 1):
+        print(f"attempt {number}, in its own fork:", summary(tests))
+    passing = [fork for fork, tests in zip(attempts, results) if tests.exit_code == 0]
+    winner = passing[0] if passing else sys.exit("no attempt passes the tests")
+    if warning := winner.patch("fix.patch").warning:
+        print("warning:", warning, file=sys.stderr)
     print("exported fix.patch:", *(repr(change.path) for change in winner.diff()))
+    sandbox.promote(winner)
+    print("in ada's workspace, with the winner promoted:", summary(sandbox.commands.run(TEST, timeout=600)))

@@ -60,10 +60,10 @@ func TestCodingAgentGuideWorksWithABucket(t *testing.T) {
 	}
 	runExamples(t)
 
-	t.Run("the patch has only the fix and its test", func(t *testing.T) {
+	t.Run("the patch has only the fix", func(t *testing.T) {
 		wantMatch(t, r.do(t, `git clone -qb main "https://$GIT_SERVER/jpvanhal/inflection.git"; cd inflection
 git apply --numstat --apply ../fix.patch; "$`+venvEnv+`/bin/python" -m pytest -q`),
-			`\A1\t1\tinflection/__init__.py\n4\t0\ttest_hero.py\n\.`)
+			`\A1\t1\tinflection/__init__.py\n\.`)
 	})
 	t.Run("under another target, a virtualenv runs the original's code", func(t *testing.T) {
 		wantMatch(t, r.do(t, codeBlocks(t, sdkPage, "sh")[0]+forkUnderAnotherTarget), "^/home/app/inflection/__init__.py$")
