@@ -57,31 +57,32 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	follow("2. Grant a copy", w.commit[:7])
 	w.wantOutput(t, sandbox, `[ "$(stat -c %u:%g `+appDir+` `+appDir+`/README.md | uniq)" = "$(id -u):$(id -g)" ]`, "")
 	follow("3. Install dependencies once, and take a snapshot", `^NAME +READY +REASON +BASE +SIZE +AGE$`, `^deps +True +Stored +\S*app.*`+w.commit[:7]+`\S* +\d+Ki +\d+\w+$`)
-	follow("4. Fork it into warm sandboxes", "^installed$")
+	follow("4. Give warm sandboxes a copy of it", "^installed$")
 	agents := map[string]*corev1.Pod{}
 	for _, name := range []string{"agent-1", "agent-2", "agent-3"} {
 		agents[name] = w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: name}})
 	}
-	follow("5. Compare, and keep the best", "^M\tREADME.md\nA\tnode_modules/\nA\tnode_modules/left-pad\nA\ttest.txt$", "^D\tREADME.md\nA\tnode_modules/$",
+	follow("5. Keep the result, or start again", "^M\tREADME.md\nA\tnode_modules/\nA\tnode_modules/left-pad\nA\ttest.txt$",
 		"^README.md\nnode_modules/\nnode_modules/left-pad\ntest.txt\n.node-mounts-changes.jsonl$", "^ok$")
 
 	const files = "cd " + appDir + "; cat README.md node_modules/left-pad"
 	w.wantOutput(t, agents["agent-2"], files, "read me\ninstalled\n")
-	w.wantStored(t, 2)
+	w.wantStored(t, 3)
 	w.mustKubectl(t, "patch", "mountsnapshot/best", "--type=merge", "-p", `{"spec": {"ttlSeconds": 1}}`)
 	w.mustKubectl(t, "wait", "--for=delete", "--timeout=2m", "mountsnapshot/best")
-	w.wantStored(t, 1)
+	w.wantStored(t, 2)
 
-	// The guide deletes the forks together with their snapshot, so check first that they outlive it.
+	// The guide deletes the copies together with their snapshot, so check first that they outlive it.
 	w.ok(t, 0, "delete", "snapshot", "deps", "-n", runtimes)
-	w.wantStored(t, 0)
+	w.wantStored(t, 1)
 	w.wantOutput(t, agents["agent-1"], files, "read me\nfixed\ninstalled\n")
-	w.ok(t, 0, "reset", "agent-1", "app", "-n", runtimes)
-	for _, p := range agents {
+	w.in(t, agents["agent-2"], "rm", appDir+"/README.md")
+	w.ok(t, 0, "reset", "agent-2", "app", "-n", runtimes)
+	for _, p := range []*corev1.Pod{agents["agent-2"], agents["agent-3"]} {
 		w.wantOutput(t, p, "echo more >"+appDir+"/more; "+files, "read me\ninstalled\n")
 	}
 	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=2m", "mountbindings/app")
-	w.ok(t, 0, "snapshot", "agent-3", "app", "deps", "-n", runtimes)
+	w.ok(t, 0, "snapshot", "agent-1", "app", "deps", "-n", runtimes)
 
 	follow("6. Clean up")
 	w.wantStored(t, 0)
@@ -110,7 +111,7 @@ func (w *world) mustKubectl(t *testing.T, args ...string) {
 }
 
 // wantStored waits until count directories of the store have packs. A purge leaves only a tombstone.
-func (w *cowWorld) wantStored(t *testing.T, count int) {
+func (w *world) wantStored(t *testing.T, count int) {
 	t.Helper()
 	must(t, node.Until(within(t, time.Minute), "the directories of the store", func(context.Context) error {
 		found, err := filepath.Glob(filepath.Join(w.store.local(t, runtimes), "*", "packs", "*"))
@@ -134,7 +135,8 @@ func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
 	upstream := w.repo.CommitFiles("next", map[string]string{"NEWS": "news\n"}, w.commit)
 	pods.each(t, func(t *testing.T, p *corev1.Pod) {
 		const git = "git -C " + appDir + " -c user.name=Ada -c user.email=ada@example.org "
-		w.mustGrant(t, p, w.app())
+		app := w.asWorkspace(t, w.app())
+		w.mustGrant(t, p, app)
 		w.wantOutput(t, p, git+"status --porcelain; "+git+"rev-parse HEAD; "+appDir+"/run.sh", w.commit+"\nran\n")
 		w.wantOutput(t, p, git+"mv a moved; echo fixed >>"+appDir+"/README.md; "+git+"switch -qc "+p.Name+"; "+git+"commit -qam fix; "+git+"push -q origin "+p.Name, "")
 		if got := w.repo.Git("show", p.Name+":README.md", p.Name+":moved/a/a/file0"); got != "read me\nfixed\na/a/a/file0" {
@@ -142,8 +144,11 @@ func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
 		}
 		w.wantOutput(t, p, git+"fetch -q; "+git+"rev-parse origin/next; "+git+"status --porcelain", upstream+"\n")
 
-		w.mustGrant(t, p, w.app(), w.fork(t, w.requestSnapshot(t, p, "app"), "fork"))
-		w.wantOutput(t, p, "cd "+inPod+"/fork; git fsck; git status --porcelain; git branch --show-current", p.Name+"\n")
+		saved := w.save(t, app)
+		w.mustGrant(t, p, app, w.fork(t, saved, "fork"), w.snapshotCopy(t, saved, "copy"))
+		for _, target := range []string{"fork", "copy"} {
+			w.wantOutput(t, p, "cd "+inPod+"/"+target+"; git fsck; git status --porcelain; git branch --show-current", p.Name+"\n")
+		}
 	})
 	w.removeAll(t, pods[:]...)
 }
@@ -169,9 +174,8 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 
 		w.in(t, p, "sh", "-c", "echo >/tmp/command")
 		w.awaitReady(t, p)
-		// A new copy has its own .git/config and tags.
-		wantMatch(t, w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes), // after the progress of its snapshot
-			`\A(snapshot .*\n)*A\tnew\nleft out \d+ changes? in .git or ignored by the base's .gitignore: see --ignored\n\z`)
+		w.wantOutput(t, p, "cd "+appDir+"; echo *; cat README.md new", "README.md a b c new run.sh\nread me\nkept\n")
+		wantMatch(t, w.ok(t, 1, "diff", p.Name, "app", "-n", runtimes), "^error: NotAWorkspace: ", "--temporary")
 		must(t, node.Until(within(t, time.Minute), "the discarded copy's loop device to be detached", func(context.Context) error {
 			if devices := loopDevices(p); len(devices) != 1 {
 				return fmt.Errorf("the Pod has %q", devices)

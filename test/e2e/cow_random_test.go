@@ -33,11 +33,11 @@ func fscheckPasses(t *testing.T, w *cowWorld, pods tenants) {
 	})
 }
 
-// copiesEqualTheirShadows applies the same random operations to a copy of the repository and to a plain
-// directory. It forks each snapshot only at the end, under the other runtime.
+// copiesEqualTheirShadows applies the same random operations to a workspace of the repository and to a plain
+// directory. It mounts a copy of each snapshot only at the end, under the other runtime.
 func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 	type checkpoint struct {
-		fork grant.Mount
+		copy grant.Mount
 		tree string // of the shadow copy
 	}
 	for range scaled(1, 8) {
@@ -45,7 +45,8 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 		pods.each(t, func(t *testing.T, p *corev1.Pod) {
 			shadow := home(fmt.Sprint("shadow-", rand.Uint32()))
 			shadowDir := inPod + "/" + shadow.Target
-			w.mustGrant(t, p, w.app(), shadow)
+			app := w.asWorkspace(t, w.app())
+			w.mustGrant(t, p, app, shadow)
 			base := filepath.Join(w.copyDir(t, p), "base")
 			before := snapshot(t, base)
 			w.createShadow(t, p, appDir, shadowDir)
@@ -57,15 +58,15 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 				want := w.in(t, p, "tenant", "tree", shadowDir)
 				w.wantTree(t, p, "app", want)
 				i := slices.Index(pods[:], p)
-				checkpoints[i] = append(checkpoints[i], checkpoint{w.fork(t, w.requestSnapshot(t, p, "app"), "fork"), want})
+				checkpoints[i] = append(checkpoints[i], checkpoint{w.snapshotCopy(t, w.save(t, app), "copy"), want})
 			}
 			untouched(t, before, base)
 		})
 		pods.each(t, func(t *testing.T, p *corev1.Pod) {
 			for _, c := range checkpoints[1-slices.Index(pods[:], p)] {
 				w.discardAll(t, p)
-				w.mustGrant(t, p, c.fork)
-				w.wantTree(t, p, "fork", c.tree)
+				w.mustGrant(t, p, c.copy)
+				w.wantTree(t, p, "copy", c.tree)
 			}
 			w.discardAll(t, p)
 		})

@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// reservedSpaceSurvivesAFullDisk fills the disk beyond what copies and snapshots leave free, but not so far that
+// reservedSpaceSurvivesAFullDisk fills the disk beyond what copies and saves leave free, but not so far that
 // kubelet evicts.
 func reservedSpaceSurvivesAFullDisk(t *testing.T, w *cowWorld) {
 	reserving := func(r *client.Runtime) { withWait(r); r.Reserve = "256Mi" }
@@ -32,9 +32,10 @@ func reservedSpaceSurvivesAFullDisk(t *testing.T, w *cowWorld) {
 	late := w.create(t, pooled(t, "late", func(r *client.Runtime) { reserving(r); r.RuntimeClass = gvisor }))
 
 	for _, p := range warm {
-		w.mustGrant(t, p, w.app())
+		app := w.asWorkspace(t, w.app())
+		w.mustGrant(t, p, app)
 		w.in(t, p, "sh", "-c", "echo work >"+appDir+"/file")
-		w.mustGrant(t, p, w.app(), w.fork(t, w.requestSnapshot(t, p, "app"), "fork"))
+		w.mustGrant(t, p, app, w.fork(t, w.save(t, app), "fork"))
 		w.wantOutput(t, p, "cat "+inPod+"/fork/file", "work\n")
 	}
 	tooLarge := scratch("large")

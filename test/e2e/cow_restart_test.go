@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -16,23 +15,24 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/test/loopdevices"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
 // From linux/fs.h.
 const fiFreeze, fiThaw = 0xc0045877, 0xc0045878
 
-// pausedSnapshot is a snapshot whose watchdog (package fsfreeze) is about to freeze the copy. It waits for
-// the lock on the upper directory, which the test holds.
-type pausedSnapshot struct {
-	*v1alpha1.MountSnapshot
-	upper    *os.File
-	watchdog string // its PID
+// pausedSave is the first requested save of a workspace, whose watchdog (package fsfreeze) is about to freeze the copy.
+// It waits for the lock on the upper directory, which the test holds.
+type pausedSave struct {
+	workspace grant.Mount
+	upper     *os.File
+	watchdog  string // its PID
 }
 
-func (w *cowWorld) pauseSnapshot(t *testing.T, p *corev1.Pod, target string) (s pausedSnapshot) {
+func (w *cowWorld) pauseSave(t *testing.T, p *corev1.Pod, workspace grant.Mount) (s pausedSave) {
 	t.Helper()
 	var err error
 	s.upper, err = os.Open(filepath.Join(w.copyDir(t, p), "disk/upper"))
@@ -43,7 +43,8 @@ func (w *cowWorld) pauseSnapshot(t *testing.T, p *corev1.Pod, target string) (s 
 	})
 	var st unix.Stat_t
 	must(t, errors.Join(unix.Fstat(int(s.upper.Fd()), &st), unix.Flock(int(s.upper.Fd()), unix.LOCK_EX)))
-	s.MountSnapshot = w.requestSnapshot(t, p, target)
+	s.workspace = workspace
+	w.mustKubectl(t, "patch", "workspace", workspaceName(workspace), "--type=merge", "-p", `{"spec": {"saveRequest": 1}}`)
 
 	inode := fmt.Sprintf("%02x:%02x:%d", unix.Major(st.Dev), unix.Minor(st.Dev), st.Ino)
 	must(t, node.Until(within(t, 2*time.Minute), "the watchdog", func(context.Context) error {
@@ -59,13 +60,13 @@ func (w *cowWorld) pauseSnapshot(t *testing.T, p *corev1.Pod, target string) (s 
 	return s
 }
 
-func (s pausedSnapshot) resume(t *testing.T) {
+func (s pausedSave) resume(t *testing.T) {
 	t.Helper()
 	must(t, unix.Flock(int(s.upper.Fd()), unix.LOCK_UN))
 }
 
 // resumeUntilFrozen needs an agent that is stopped, and so leaves the watchdog's response in the pipe.
-func (s pausedSnapshot) resumeUntilFrozen(t *testing.T) {
+func (s pausedSave) resumeUntilFrozen(t *testing.T) {
 	t.Helper()
 	pipe, err := unix.Open("/proc/"+s.watchdog+"/fd/1", unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	must(t, err)
@@ -90,36 +91,27 @@ func (w *cowWorld) signalContainer(t *testing.T, p *corev1.Pod, flags ...string)
 	must(t, err)
 }
 
-// wantComplete checks that a snapshot of the target "scratch" is stored as one pack, that it has the file
-// "before", and that the Pod's annotations no longer mention it.
-func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSnapshot) {
+// wantComplete checks that the requested save succeeds, and that its checkpoint contains the file "before".
+func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSave) {
 	t.Helper()
-	fork := w.fork(t, s.MountSnapshot, "fork")
-	w.mustGrant(t, p, scratch("scratch"), fork)
-	ref, err := grant.ParseObjectRef(fork.Snapshot)
-	must(t, err)
-	w.wantOutput(t, p, "cat "+inPod+"/fork/before", "kept\n")
-	files, err := os.ReadDir(w.claim(storedir.Root, storedir.Dir(s.Namespace, ref.ID), "packs"))
-	if err != nil || len(files) != 1 {
-		t.Errorf("the snapshot's directory has %v, %v", files, err)
+	saved := w.awaitWorkspace(t, workspaceName(s.workspace), func(o *v1alpha1.Workspace) bool { return o.Status.SaveRequest == 1 })
+	if failure := saved.Status.SaveRequestError; failure != "" {
+		t.Fatalf("the save has failed: %s", failure)
 	}
-	_, err = w.WaitPod(within(t, time.Minute), p.Namespace, p.Name, func(p *corev1.Pod) error {
-		if names := grant.NamesFor(""); p.Annotations[names.SnapshotRequests]+p.Annotations[names.SnapshotStatus] != "" {
-			return fmt.Errorf("it has the annotations %v", p.Annotations)
-		}
-		return nil
-	})
-	must(t, err)
+	result := client.Checkpoint{Workspace: saved.Name, Number: saved.Status.SaveRequestCheckpoint.Number}
+	w.mustGrant(t, p, s.workspace, w.fork(t, result, "fork"))
+	w.wantOutput(t, p, "cat "+inPod+"/fork/before", "kept\n")
 }
 
 // agentKilledWhileFrozen kills every process in the cgroup of the agent's container, so only a watchdog
 // that has left it can thaw the copy.
 func agentKilledWhileFrozen(t *testing.T, w *cowWorld, pods tenants) {
 	for _, p := range pods[:scaled(1, 2)] { // kubelet delays the second restart
-		w.mustGrant(t, p, scratch("scratch"))
+		workspace := w.asWorkspace(t, scratch("scratch"))
+		w.mustGrant(t, p, workspace)
 		w.in(t, p, "sh", "-c", "echo kept >"+inPod+"/scratch/before")
 		writer := w.begin(t, p, "append-loop", "-record", "/tmp/record", inPod+"/scratch/log")
-		s := w.pauseSnapshot(t, p, "scratch")
+		s := w.pauseSave(t, p, workspace)
 		ctx := within(t, 5*time.Minute)
 		agent := w.agentPod(ctx, t)
 		must(t, w.KillComponent(ctx, node.Kubelet)) // it would restart the agent, which thaws copies too
@@ -156,11 +148,12 @@ func awaitAppends(t *testing.T, file string) {
 	}))
 }
 
-func controllerKilledDuringSnapshot(t *testing.T, w *cowWorld, pods tenants) {
+func controllerKilledDuringSave(t *testing.T, w *cowWorld, pods tenants) {
 	p := pods[0]
-	w.mustGrant(t, p, scratch("scratch"))
+	workspace := w.asWorkspace(t, scratch("scratch"))
+	w.mustGrant(t, p, workspace)
 	w.in(t, p, "sh", "-c", "echo kept >"+inPod+"/scratch/before")
-	s := w.pauseSnapshot(t, p, "scratch")
+	s := w.pauseSave(t, p, workspace)
 	for _, controller := range w.awaitReplicas(t, "workspaces", 2) {
 		w.signalContainer(t, &controller, "--signal=KILL", "--all")
 	}
@@ -168,23 +161,34 @@ func controllerKilledDuringSnapshot(t *testing.T, w *cowWorld, pods tenants) {
 	w.wantComplete(t, p, s)
 }
 
-// changesSurvive checks that a copy and a fork keep their changes through an event, and still work.
+// changesSurvive checks that a copy, a workspace, its fork and a copy of its snapshot keep their changes through an
+// event, and still work.
 func changesSurvive(t *testing.T, w *cowWorld, pods tenants, event func()) {
-	var trees [len(pods)]struct{ app, fork string }
+	var trees [len(pods)]map[string]string // by target
+	var forks [len(pods)]grant.Mount
 	for i, p := range pods {
-		w.mustGrant(t, p, w.app())
-		w.in(t, p, "sh", "-ec", "cd "+appDir+"; mv a moved; rm -r b; echo installed >deps")
-		w.mustGrant(t, p, w.app(), w.fork(t, w.requestSnapshot(t, p, "app"), "fork"))
-		w.in(t, p, "sh", "-ec", "cd "+inPod+"; echo later >app/deps; mv fork/moved fork/c; echo work >fork/work")
-		trees[i].app, trees[i].fork = w.in(t, p, "tenant", "tree", appDir), w.in(t, p, "tenant", "tree", inPod+"/fork")
+		plain, app := w.app(), w.asWorkspace(t, w.app())
+		plain.Target = "plain"
+		w.mustGrant(t, p, plain, app)
+		w.in(t, p, "sh", "-ec", "for dir in plain app; do cd "+inPod+"/$dir; mv a moved; rm -r b; echo installed >deps; done")
+		saved := w.save(t, app)
+		forks[i] = w.fork(t, saved, "fork")
+		mounts := []grant.Mount{plain, app, forks[i], w.snapshotCopy(t, saved, "copy")}
+		w.mustGrant(t, p, mounts...)
+		w.in(t, p, "sh", "-ec", "cd "+inPod+"; echo later >app/deps; for dir in fork copy; do mv $dir/moved $dir/c; echo work >$dir/work; done")
+		trees[i] = map[string]string{}
+		for _, m := range mounts {
+			trees[i][m.Target] = w.in(t, p, "tenant", "tree", inPod+"/"+m.Target)
+		}
 	}
 	event()
 	for i, p := range pods {
 		w.awaitMounted(t, p)
-		w.wantTree(t, p, "app", trees[i].app)
-		w.wantTree(t, p, "fork", trees[i].fork)
-		w.in(t, p, "sh", "-c", "echo more >>"+inPod+"/fork/work")
-		second := w.fork(t, w.requestSnapshot(t, p, "fork"), "second")
+		for target, tree := range trees[i] {
+			w.wantTree(t, p, target, tree)
+		}
+		w.in(t, p, "sh", "-ec", "cd "+inPod+"; echo more | tee -a plain/work copy/work >>fork/work")
+		second := w.fork(t, w.save(t, forks[i]), "second")
 		w.discardAll(t, p)
 		w.mustGrant(t, p, second)
 		w.wantOutput(t, p, "cd "+inPod+"/second; cat deps work", "installed\nwork\nmore\n")
@@ -199,11 +203,9 @@ func changesSurviveAReboot(t *testing.T, w *cowWorld, pods tenants) {
 // container has only those that existed when it started, usually eight.
 func moreCopiesThanLoopDevices(t *testing.T, w *cowWorld, _ tenants) {
 	agent := w.agentPod(within(t, time.Minute), t)
-	inAgent, onHost := strings.Fields(w.in(t, agent, "ls", "/dev")), listNames(t, "/sys/block")
+	inAgent := strings.Fields(w.in(t, agent, "ls", "/dev"))
 	var used []string
-	t.Cleanup(func() { // after the Pods have been deleted
-		removeLoopDevices(t, slices.DeleteFunc(used, func(name string) bool { return slices.Contains(onHost, name) }))
-	})
+	loopdevices.RemoveAfter(t, &used)
 	var mounts []grant.Mount
 	for i := range 9 {
 		mounts = append(mounts, scratch(fmt.Sprint("scratch", i)))
@@ -219,29 +221,4 @@ func moreCopiesThanLoopDevices(t *testing.T, w *cowWorld, _ tenants) {
 		w.wantOutput(t, p, "cd "+inPod+"; for dir in *; do echo $dir >$dir/name; done; cat */name | uniq | wc -l", fmt.Sprintln(len(mounts)))
 	}
 	w.removeAll(t, pods...)
-}
-
-func listNames(t *testing.T, dir string) (names []string) {
-	t.Helper()
-	entries, err := os.ReadDir(dir)
-	must(t, err)
-	for _, e := range entries {
-		names = append(names, e.Name())
-	}
-	return names
-}
-
-// removeLoopDevices removes loop devices from the host, unless another process uses them by now.
-func removeLoopDevices(t *testing.T, names []string) {
-	t.Helper()
-	control, err := os.Open("/dev/loop-control")
-	must(t, err)
-	defer control.Close()
-	for _, name := range names {
-		n, err := strconv.Atoi(strings.TrimPrefix(name, "loop"))
-		must(t, err)
-		if err := unix.IoctlSetInt(int(control.Fd()), unix.LOOP_CTL_REMOVE, n); err != nil && !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENODEV) {
-			t.Errorf("removing %s: %v", name, err)
-		}
-	}
 }

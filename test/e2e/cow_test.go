@@ -4,9 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
@@ -14,10 +13,10 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/loopdevices"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -36,10 +35,9 @@ const (
 // cowWorld is a world with a Git server, for mounts with the mode cow.
 type cowWorld struct {
 	*world
-	snapshots *client.Snapshots
-	server    *gitserver.HTTPS
-	repo      *gitserver.Repository
-	commit    string
+	server *gitserver.HTTPS
+	repo   *gitserver.Repository
+	commit string
 }
 
 // tenants are a Pod under runc and one under gVisor.
@@ -53,7 +51,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	if !t.Run("the guide works", func(t *testing.T) { followCopyGuide(t, w, firstMountManifest(t)) }) {
 		return // it enables the mode
 	}
-	t.Run("the guides to workspaces and exports work", func(t *testing.T) { followWorkspaceGuides(t, w, firstMountManifest(t)) })
+	t.Run("the guides to workspaces, forks and exports work", func(t *testing.T) { followWorkspaceGuides(t, w, firstMountManifest(t)) })
 	if soak.Enabled() {
 		t.Run("the guides work under gVisor", func(t *testing.T) {
 			w.configureGVisor(t, noDentryCache)
@@ -74,13 +72,13 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("a reset fails a process that is in the directory", resetUnderAProcess)
 	run("gVisor's cache keeps no workspace", gVisorKeepsNoWorkspace)
 	run("fscheck passes", fscheckPasses)
-	run("a copy and its forks equal a shadow copy", copiesEqualTheirShadows)
+	run("a workspace and its snapshots equal a shadow copy", copiesEqualTheirShadows)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
 	run("the agent creates the nodes of new loop devices", moreCopiesThanLoopDevices)
 	if soak.Enabled() {
 		t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })
 		run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
-		run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)
+		run("a save completes when its controller is killed", controllerKilledDuringSave)
 		run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
 			changesSurvive(t, w, pods, func() { w.replaceAgent(t) })
 		})
@@ -114,7 +112,7 @@ func newBareCowWorld(t *testing.T, change func(*node.Options)) *cowWorld {
 }
 
 func withGitServer(t *testing.T, cluster *world) *cowWorld {
-	w := &cowWorld{world: cluster, snapshots: client.NewSnapshots(cluster.api.CoreV1().RESTClient())}
+	w := &cowWorld{world: cluster}
 
 	files := map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"}
 	for i := range 54 { // with the names that package mutator uses, so that they collide
@@ -163,10 +161,11 @@ func (pods tenants) each(t *testing.T, test func(t *testing.T, p *corev1.Pod)) {
 	})
 }
 
-// discardAll revokes a Pod's mounts, and discards its copies.
+// discardAll revokes a Pod's mounts, discards its copies, and waits until its workspaces are released.
 func (w *cowWorld) discardAll(t *testing.T, p *corev1.Pod) {
 	t.Helper()
-	if copies := w.grant(t, p).Copies; len(copies) > 0 {
+	isWorkspace := func(c grant.Copy) bool { return c.Workspace != "" }
+	if copies := slices.DeleteFunc(w.grant(t, p).Copies, isWorkspace); len(copies) > 0 {
 		ctx := within(t, time.Minute)
 		req, err := w.operator.Discard(ctx, client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, copies...)
 		must(t, err)
@@ -174,6 +173,13 @@ func (w *cowWorld) discardAll(t *testing.T, p *corev1.Pod) {
 		must(t, err)
 	}
 	w.awaitReady(t, p)
+	must(t, node.Until(within(t, 2*time.Minute), "the final saves of "+p.Name, func(ctx context.Context) error {
+		status, err := w.mountStatus(ctx, p)
+		if err == nil && len(status.Copies) > 0 {
+			err = fmt.Errorf("the status is %+v", status)
+		}
+		return err
+	}))
 }
 
 // awaitReady waits for the state ready. Unlike awaitMounted, it waits until no mount is HELD any more.
@@ -217,22 +223,6 @@ func scratch(target string) grant.Mount {
 	return grant.Mount{Kind: grant.KindEmpty, Target: target, Mode: grant.CopyOnWrite, Size: grant.MinSize}
 }
 
-func (w *cowWorld) requestSnapshot(t *testing.T, p *corev1.Pod, target string) *v1alpha1.MountSnapshot {
-	t.Helper()
-	s, err := w.snapshots.Create(within(t, time.Minute),
-		metav1.ObjectMeta{Namespace: p.Namespace, GenerateName: p.Name + "-"}, v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: p.Name}, Target: target})
-	must(t, err)
-	return s
-}
-
-// fork waits until the snapshot is stored, and returns a mount that starts from it.
-func (w *cowWorld) fork(t *testing.T, s *v1alpha1.MountSnapshot, target string) grant.Mount {
-	t.Helper()
-	m, err := w.snapshots.Fork(within(t, 3*time.Minute), s.Namespace, s.Name, grant.Mount{Target: target, Size: copySize}, nil)
-	must(t, err)
-	return m
-}
-
 // copyDir returns the node's directory of a Pod's only copy.
 func (w *cowWorld) copyDir(t *testing.T, p *corev1.Pod) string {
 	t.Helper()
@@ -252,12 +242,4 @@ func (w *cowWorld) wantOutput(t *testing.T, p *corev1.Pod, script, want string) 
 }
 
 // loopDevices returns the names of the loop devices that are attached to a Pod's copies.
-func loopDevices(p *corev1.Pod) (names []string) {
-	files, _ := filepath.Glob("/sys/block/loop*/loop/backing_file") // the pattern is valid
-	for _, file := range files {
-		if path, _ := os.ReadFile(file); strings.Contains(string(path), string(p.UID)) {
-			names = append(names, strings.Split(file, "/")[3])
-		}
-	}
-	return names
-}
+func loopDevices(p *corev1.Pod) []string { return loopdevices.Of(string(p.UID)) }

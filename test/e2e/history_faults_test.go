@@ -42,7 +42,7 @@ func (r *pendingRewind) start(t *testing.T) {
 	ctx := within(t, 6*time.Minute)
 	go func() {
 		var err error
-		r.result, err = client.NewWorkspaces(r.first.api.CoreV1().RESTClient()).Rewind(ctx, r.target.Checkpoint, nil)
+		r.result, err = r.first.workspaces().Rewind(ctx, r.target.Checkpoint, nil)
 		r.ended <- err
 	}()
 }
@@ -68,10 +68,10 @@ func (r *pendingRewind) wantBothStates(t *testing.T, mount func(session)) {
 }
 
 // killAndReplace kills our components, and deletes their Pods, so that kubelet's backoff does not grow with each round.
-func (c twoNodes) killAndReplace(t *testing.T) {
+func (c twoNodes) killAndReplace(t *testing.T, on *cowWorld) {
 	t.Helper()
-	agent := c.second.agentPod(within(t, time.Minute), t)
-	c.killComponents(t, c.second)
+	agent := on.agentPod(within(t, time.Minute), t)
+	c.killComponents(t, on)
 	admin := reader{kubeconfig: c.first.Kubeconfig()}
 	admin.do(t, "kubectl delete pod -n "+system+" --wait=false "+agent.Name+"; kubectl delete pods -n "+system+" -l 'app.kubernetes.io/component in (controller, workspaces)'")
 	must(t, c.second.WaitDeleted(within(t, 2*time.Minute), system, agent.Name))
@@ -99,7 +99,7 @@ func killedDuringRewind(t *testing.T, c twoNodes) {
 			h.await(t, 1)
 			hangs = append(hangs, h)
 		}
-		c.killAndReplace(t)
+		c.killAndReplace(t, c.second)
 		for _, h := range hangs {
 			h.end()
 		}
@@ -138,7 +138,7 @@ func killedDuringRewind(t *testing.T, c twoNodes) {
 			r.start(t)
 		}
 		c.first.awaitWorkspace(t, rewinds[0].pod.Name, func(w *v1alpha1.Workspace) bool { return w.Spec.Rewind.Request == rewinds[0].request })
-		c.killAndReplace(t)
+		c.killAndReplace(t, c.second)
 		for _, r := range rewinds {
 			r.wantBothStates(t, awaitMount)
 		}

@@ -25,7 +25,7 @@ const (
 	workShadow = inPod + "/home/shadow"
 )
 
-// TestHistoryLosesNothing has the full number of turns, and kills our components. TestTwoNodes has a few turns.
+// TestHistoryLosesNothing rewinds in every way, and kills our components. TestTwoNodes mixes rewinds with forks.
 //
 //soak:only workspaces
 func TestHistoryLosesNothing(t *testing.T) {
@@ -41,7 +41,8 @@ func TestHistoryInABucketLosesNothing(t *testing.T) {
 func historyLosesNothing(t *testing.T, c twoNodes) {
 	run := c.runner(t)
 	run("checkpoints equal their shadows", func(t *testing.T, c twoNodes) { checkpointsEqualTheirShadows(t, c, soak.Size(6, 50)) })
-	run("a deleted file is in no snapshot", deletedFileIsInNoSnapshot)
+	run("the checkpoint before rm -rf survives regenerations", checkpointSurvivesRegenerations)
+	run("a deleted file is in no fork or snapshot", deletedFileIsInNoForkOrSnapshot)
 	run("a larger size is applied or refused", largerSizeIsAppliedOrRefused)
 	run("a service and a user have the rights", rolesAllowHistory)
 	run("our components are killed during a rewind", killedDuringRewind)
@@ -229,29 +230,43 @@ func (s session) wantHolderHandled(t *testing.T, from, to turn) {
 func (s session) wantForked(t *testing.T, i int, of turn) {
 	t.Helper()
 	on, p := s.either(i)
-	s.cli(t, 0, "fork", s.pod.Name, of.Number, p.Name, "--target=fork")
+	name := s.pod.Name + "-fork"
+	s.cli(t, 0, "fork", s.pod.Name, p.Name, "--checkpoint", of.Number, "--name", name, "--target=fork")
 	on.wantTree(t, p, "fork", of.tree)
-	s.cli(t, 0, "revoke", p.Name, "fork", "--discard", "--wait")
+	s.unmountAndDelete(t, p, "fork", name)
+}
+
+func (s session) unmountAndDelete(t *testing.T, p *corev1.Pod, target, name string) {
+	t.Helper()
+	s.cli(t, 0, "revoke", p.Name, target, "--wait")
+	s.cli(t, 0, "delete", "workspace", name)
 }
 
 // wantExtracted extracts a checkpoint into the mount "home", where the Pod lists it.
 func (s session) wantExtracted(t *testing.T, of turn) {
 	t.Helper()
 	name := fmt.Sprint("extracted-", of.Number)
-	dir := s.inHome(name)
-	s.first.ok(t, 0, "store", "extract", s.first.store.location(), runtimes+"/"+s.pod.Name, dir, "--verbatim", fmt.Sprint("--checkpoint=", of.Number))
-	must(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+	must(t, s.first.extract(t.Context(), s.pod.Name, of.Number, s.inHome(name)))
+	s.second.wantTree(t, s.pod, "home/"+name, asExtracted(of.tree))
+}
+
+// extract writes a checkpoint to a new directory, which the Pods' user then owns.
+func (w *world) extract(ctx context.Context, workspace string, checkpoint int64, dir string) error {
+	out, err := w.command(ctx, "store", "extract", w.store.location(), runtimes+"/"+workspace, dir, "--verbatim", fmt.Sprint("--checkpoint=", checkpoint))
+	if err != nil {
+		return fmt.Errorf("extracting the checkpoint %d of %s: %w: %s", checkpoint, workspace, err, out)
+	}
+	return filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
 		return os.Lchown(path, client.DefaultUser, -1)
-	}))
-	s.second.wantTree(t, s.pod, "home/"+name, asExtracted(of.tree))
+	})
 }
 
-// asExtracted returns a tree without what an extraction never creates: sticky bits, and hard links to symlinks.
+// asExtracted returns a tree without what an extraction never creates: setuid and sticky bits, and hard links to symlinks.
 func asExtracted(tree string) string {
-	tree = strings.NewReplacer(`" dtrwx`, `" drwx`, `" trwx`, `" -rwx`).Replace(tree)
+	tree = strings.NewReplacer(`" dtrwx`, `" drwx`, `" trwx`, `" -rwx`, `" urwx`, `" -rwx`).Replace(tree)
 	return regexp.MustCompile(`(" Lrwxrwxrwx \w+) linked to .*`).ReplaceAllString(tree, "$1")
 }
 
@@ -261,6 +276,28 @@ func (s session) wantThinned(t *testing.T, old turn) {
 	s.cli(t, 0, "grant", s.heir.Name, "--workspace", s.pod.Name, "--target=work", "--keep-last=1", "--keep-hourly=0", "--keep-daily=0", "--wait")
 	s.save(t, "thins the history")
 	wantMatch(t, s.cli(t, 1, "rewind", s.pod.Name, old.Number), `^error: CheckpointNotFound: .*\d{4}-\d\d-\d\d`)
+}
+
+// checkpointSurvivesRegenerations uses the default history, and fills two thirds of the workspace each time.
+func checkpointSurvivesRegenerations(t *testing.T, c twoNodes) {
+	const generate = "dd if=/dev/urandom of=generated bs=1M count=41"
+	w := c.second
+	p := w.run(t, w.here(pooled(t, "regenerated", nil)))
+	s := session{task{twoNodes: c, pod: p}}
+	s.cli(t, 0, "grant", p.Name, "--workspace", p.Name, "--size=64Mi", "--target=work", "--wait")
+	runAndSave := func(script string) client.Checkpoint {
+		w.in(t, p, "sh", "-ec", "cd "+workDir+"; "+script)
+		return s.save(t, "")
+	}
+	first := runAndSave("echo source >main.go; " + generate)
+	tree := w.in(t, p, "tenant", "tree", workDir)
+	for range 3 {
+		runAndSave("rm -rf *")
+		runAndSave(generate)
+	}
+	s.rewind(t, first)
+	w.wantTree(t, p, "work", tree)
+	s.unmountAndDelete(t, p, "work", p.Name)
 }
 
 // storedCopies returns the files beneath dir that have a part of a secret. Random bytes are stored as they are.
@@ -282,7 +319,7 @@ func storedCopies(t *testing.T, dir, secret string) (found []string) {
 	return found
 }
 
-func deletedFileIsInNoSnapshot(t *testing.T, c twoNodes) {
+func deletedFileIsInNoForkOrSnapshot(t *testing.T, c twoNodes) {
 	eachSession(t, c.startSessions(t, "secret"), func(t *testing.T, s session) {
 		name := s.pod.Name
 		// The file that stays shares its pack with the secret.
@@ -296,13 +333,17 @@ func deletedFileIsInNoSnapshot(t *testing.T, c twoNodes) {
 
 		s.cli(t, 0, "snapshot", "--workspace", name, name+"-mounted")
 		s.cli(t, 0, "snapshot", "--workspace", name, "--checkpoint", clean.Number, name+"-checkpoint")
-		s.cli(t, 0, "fork", name, clean.Number, s.heir.Name, "--target=fork")
+		s.cli(t, 0, "fork", name, s.heir.Name, "--checkpoint", clean.Number, "--name", name+"-fork", "--target=fork")
+		s.cli(t, 0, "fork", name+"-fork", s.heir.Name, "--name", name+"-nested", "--target=nested")
 		s.cli(t, 0, "snapshot", s.heir.Name, "fork", name+"-fork")
 		s.cli(t, 0, "grant", s.heir.Name, "--workspace", name+"-next", "--snapshot", name+"-checkpoint", "--target=next", "--wait")
 		s.cli(t, 0, "save", name+"-next")
-		c.first.wantOutput(t, s.heir, "cd "+inPod+"; cat fork/kept next/kept; [ ! -e fork/secret ]; [ ! -e next/secret ]", "stays\nstays\n")
-		for _, source := range []string{"--snapshot=" + name + "-mounted", "--snapshot=" + name + "-checkpoint", "--snapshot=" + name + "-fork", "--workspace=" + name + "-next"} {
-			s.wantNoSecret(t, source, secret, leaky)
+		for _, target := range []string{"fork", "nested", "next"} {
+			c.first.wantOutput(t, s.heir, "cd "+inPod+"/"+target+"; cat kept; [ ! -e secret ]", "stays\n")
+			s.wantNoSecret(t, "--workspace="+name+"-"+target, secret, leaky)
+		}
+		for _, suffix := range []string{"mounted", "checkpoint", "fork"} {
+			s.wantNoSecret(t, "--snapshot="+name+"-"+suffix, secret, leaky)
 		}
 		own := c.first.workspaceDir(t, name)
 		found := storedCopies(t, c.first.store.local(t, runtimes), secret)
@@ -310,17 +351,20 @@ func deletedFileIsInNoSnapshot(t *testing.T, c twoNodes) {
 			t.Errorf("the secret is in %q, want one pack in %s", found, own)
 		}
 
-		s.cli(t, 0, "fork", name, leaky.Number, s.heir.Name, "--target=leaky")
+		s.cli(t, 0, "fork", name, s.heir.Name, "--checkpoint", leaky.Number, "--name", name+"-leaky", "--target=leaky")
+		wantMatch(t, s.cli(t, 1, "drop-history", name), "^error: CheckpointPinned: .*"+name+"-leaky")
+		s.unmountAndDelete(t, s.heir, "leaky", name+"-leaky")
 		wantMatch(t, s.cli(t, 0, "drop-history", name), "^  mountsnapshot/"+name+"-mounted,", "^  backups")
 		if found := storedCopies(t, c.first.store.local(t, runtimes), secret); len(found) > 0 {
 			t.Errorf("after the drop, the secret is in %q", found)
 		}
-		wantMatch(t, s.cli(t, 1, "fork", name, leaky.Number, s.heir.Name, "--target=again"), "^error: CheckpointNotFound: ")
+		wantMatch(t, s.cli(t, 1, "fork", name, s.heir.Name, "--checkpoint", leaky.Number, "--target=again"), "^error: CheckpointNotFound: ")
 		c.second.wantOutput(t, s.pod, "cat "+workDir+"/kept", "stays\n")
+		wantMatch(t, s.cli(t, 0, "cat", "kept", "--workspace", name+"-nested"), "^stays$") // the drop has rewritten its pack
 	})
 }
 
-// wantNoSecret tries to read the secret from a snapshot, or from a workspace that has started from one.
+// wantNoSecret tries to read the secret from a fork, a snapshot, or a workspace that has started from a snapshot.
 func (s session) wantNoSecret(t *testing.T, source, secret string, leaky client.Checkpoint) {
 	t.Helper()
 	wantMatch(t, s.cli(t, 0, "cat", "kept", source), "^stays$")
@@ -339,10 +383,8 @@ func (s session) wantNoSecret(t *testing.T, source, secret string, leaky client.
 // ordinary user. Neither may change the other's history.
 func rolesAllowHistory(t *testing.T, c twoNodes) {
 	s := c.newService(t)
-	own, other := c.second.create(t, c.second.here(pooled(t, "own", nil))), c.first.create(t, c.first.here(pooled(t, "other", nil)))
-	c.second.waitReady(t, own)
-	c.first.waitReady(t, other)
-	out := s.python(t, "sandbox, other = 'own', 'other'\n"+codeBlocks(t, historyPage, "python")[0])
+	c.second.run(t, c.second.here(pooled(t, "own", nil)))
+	out := s.python(t, "sandbox = 'own'\n"+codeBlocks(t, historyPage, "python")[0])
 	wantMatch(t, out, `^\('ada-story-\w+',\)$`)
 
 	admin := c.admin(t)
@@ -352,10 +394,17 @@ func rolesAllowHistory(t *testing.T, c twoNodes) {
 node-mounts grant own --workspace mine --size 64Mi --target mine --wait
 number=$(node-mounts save mine --note first | awk '{print $NF}')
 node-mounts rewind mine $number
-node-mounts fork mine $number own --target fork --timeout 2m
-node-mounts fork mine $number own --target extends-the-snapshot --timeout 20m
+node-mounts pin mine $number
+node-mounts fork mine own --checkpoint $number --name attempt --target fork
+node-mounts promote attempt
+node-mounts revoke own fork --wait
+node-mounts delete workspace attempt
+node-mounts unpin mine $number
 node-mounts drop-history mine`)
-	for _, command := range []string{"save ada-story --note stolen", "rewind ada-story 1", "drop-history ada-story --before 1", "fork ada-story 1 own --target stolen"} {
+	for _, command := range []string{
+		"save ada-story --note stolen", "rewind ada-story 1", "drop-history ada-story --before 1",
+		"fork ada-story own --checkpoint 1 --target stolen", "pin ada-story 1",
+	} {
 		out, err := user.run(t, "node-mounts "+command, "")
 		if err == nil {
 			t.Errorf("%s has succeeded", command)

@@ -26,7 +26,7 @@ func followHolderGuides(t *testing.T, w *holderWorld, manifest []byte) {
 	sandbox := named("sandbox")
 	for _, guide := range []struct{ page, output string }{
 		{"docs/tasks/mount-a-volume.md", `^42$`},
-		{"docs/tasks/mount-an-image.md", `^hello$.*^A\tplugins/lint$.*^installed$.*^installed$`},
+		{"docs/tasks/mount-an-image.md", `^hello$.*^installed$.*^A\tplugins/lint$.*^installed$`},
 	} {
 		if out := r.follow(t, guide.page, ""); !regexp.MustCompile("(?ms)" + guide.output).MatchString(out) {
 			t.Errorf("the output of %s does not match %q", guide.page, guide.output)

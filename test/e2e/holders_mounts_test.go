@@ -68,9 +68,11 @@ func loadedImageIsMounted(t *testing.T, w *holderWorld) {
 	w.upgrade(t, "kinds.image.allowCached=true")
 	defer w.upgrade(t, "kinds.image.allowCached=false")
 	w.awaitStatus(t, p, isMounted)
-	w.in(t, p, "sh", "-c", "echo kept >"+inPod+"/loaded/new")
-	fork := w.fork(t, w.requestSnapshot(t, p, "loaded"), "fork")
-	w.request(t, p, loaded, fork)
+	workspace := w.asWorkspace(t, imageMount(loaded.Source, "work", grant.CopyOnWrite))
+	w.mustGrant(t, p, loaded, workspace)
+	w.in(t, p, "sh", "-c", "echo kept >"+workDir+"/new")
+	fork := w.fork(t, w.save(t, workspace), "fork")
+	w.request(t, p, loaded, workspace, fork)
 	w.awaitFailure(t, p, "fork", grant.CodePullFailed, "images tag")
 	addName(fork.Source)
 	w.awaitStatus(t, p, isMounted)
@@ -93,13 +95,15 @@ func imagesAreMounted(t *testing.T, w *holderWorld) {
 		w.wantOutput(t, p, "cd "+inPod+"; echo "+p.Name+" >cow/work/settings; echo new >cow/new; ro/bin/busybox cat ro/VERSION ro/work/settings; cow/bin/busybox cat cow/work/settings",
 			"1.0\ndefault\n"+p.Name+"\n")
 
-		fork := w.fork(t, w.requestSnapshot(t, p, "cow"), "fork")
+		env := w.asWorkspace(t, imageMount(w.tools.reference, "env", grant.CopyOnWrite))
+		w.mustGrant(t, p, ro, cow, env)
+		w.in(t, p, "sh", "-ec", "cd "+inPod+"/env; echo "+p.Name+" >work/settings; echo new >new")
+		fork := w.fork(t, w.save(t, env), "fork")
 		if want := grant.PinImage(w.tools.reference, w.tools.digest); fork.Source != want {
 			t.Errorf("the fork's base is %s, want %s", fork.Source, want)
 		}
-		fork.AllowExec = true
-		w.mustGrant(t, p, ro, cow, fork)
-		w.wantOutput(t, p, "cd "+inPod+"; echo forked >fork/new; fork/bin/busybox cat fork/work/settings fork/new cow/new", p.Name+"\nforked\nnew\n")
+		w.mustGrant(t, p, ro, cow, env, fork)
+		w.wantOutput(t, p, "cd "+inPod+"; echo forked >fork/new; fork/bin/busybox cat fork/work/settings fork/new env/new", p.Name+"\nforked\nnew\n")
 	})
 
 	w.wantGreen(t)

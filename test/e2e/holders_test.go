@@ -78,7 +78,6 @@ func newHolderWorld(t *testing.T) *holderWorld {
 			o.BindMounts[volumesDir] = t.TempDir()
 		}
 	}})}}
-	w.snapshots = client.NewSnapshots(w.api.CoreV1().RESTClient())
 	w.offerGVisor(t)
 	w.configureGVisor(t, noDentryCache)
 	w.deployDriver(t, fuseDriver, false)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,7 +11,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -93,7 +91,9 @@ func (w *world) awaitDiagnosis(t *testing.T, text string) {
 
 func managedByHelm(t *testing.T, w *world) {
 	p := newWorkingPod(t, w, "by-helm")
-	w.ok(t, 0, "snapshot", p.Name, "work", "kept", "-n", runtimes)
+	origin := workspaceName(w.asWorkspace(t, scratch("origin")))
+	w.ok(t, 0, "snapshot", "--workspace", origin, "kept", "-n", runtimes)
+	w.ok(t, 0, "delete", "workspace", origin, "-n", runtimes)
 
 	w.wantHelmToRefuse(t, "changing agent.root from "+agentRoot+" would strand the mounts of 1 Pod(s), such as "+runtimes+"/by-helm", upgradeArgs("agent.root="+firstRoot)...)
 	w.wantHelmToRefuse(t, "removing "+runtimes+" from namespaces would strand", upgradeArgs("namespaces={default}")...)
@@ -132,9 +132,7 @@ func managedByHelm(t *testing.T, w *world) {
 	w.mustHelm(t, "uninstall", helmRelease, "--wait")
 	w.wantNothingOfTheRelease(t)
 	w.mustKubectl(t, "delete", "mountsnapshot/kept", "--timeout=30s")
-	if found, err := filepath.Glob(w.claim(storedir.Root, runtimes, "*")); err != nil || len(found) != 1 {
-		t.Errorf("the claim has the snapshots %q, %v", found, err)
-	}
+	w.wantStored(t, 1)
 }
 
 func (w *world) wantNothingOfTheRelease(t *testing.T) {

@@ -32,16 +32,16 @@ import (
 // TestOneUserCannotHurtAnotherTeam takes the rows of "Resources" in SECURITY.md to their limits, on a node for 30
 // Pods. The subtests run in order. Ada keeps what she has taken, except what stalls: those subtests check blue themselves.
 //
-// The limits are the defaults, except limits.stored (256Mi), kinds.git.checkoutSize (1Mi), and the cacheSize (64Mi) and
-// memory (128Mi) of kinds.bucket. Other tests reach these:
+// The limits are the defaults, except limits.stored (256Mi), limits.nodeDisk (32Gi), kinds.git.checkoutSize (1Mi), and
+// the cacheSize (64Mi) and memory (128Mi) of kinds.bucket. Other tests reach these:
 //   - a node's mounts, memory for Secrets and daemons, which take many Pods: TestLimitsRefuseTheNewSetAndNeverTheRevocation,
 //     TestSecretsCannotExhaustTheAgentsMemory and TestRunningAndExitedChildrenAreLimited
-//   - threads on NFS servers and for snapshots: TestOnePodCannotBlockThreadsOnEverNewServers and
+//   - threads on NFS servers and for the store: TestOnePodCannotBlockThreadsOnEverNewServers and
 //     TestCanceledCallsOnASlowVolumeFailNoOtherPod
-//   - the memory of git and of a snapshot: TestGitsResourceLimitsAreEnforced and TestChangesThatDoNotFitInMemoryAreRefused
+//   - the memory of git and of a save: TestGitsResourceLimitsAreEnforced and TestChangesThatDoNotFitInMemoryAreRefused
 //   - the disk space of a bridge: TestEachPodHasItsOwnSandboxOnlyDirectoryWithinTheNodesLimit
 //   - the agent's workers: TestBlockedReconcilesDoNotKeepOtherPodsWaiting. The rate of Events is client-go's
-//   - the order of turns: TestUsersTakeTurnsInTheQueue and TestASnapshotWaitsForAtMostOneOfEachOtherPod
+//   - the order of turns: TestUsersTakeTurnsInTheQueue
 //
 //soak:only tenants
 func TestOneUserCannotHurtAnotherTeam(t *testing.T) {
@@ -58,7 +58,7 @@ func TestOneUserCannotHurtAnotherTeam(t *testing.T) {
 		{"holders", holdersReachTheirLimit},
 		{"Git fetches", fetchesStall},
 		{"checkouts", checkoutsReachTheirLimit},
-		{"snapshots in progress", snapshotsStall},
+		{"saves in progress", savesStall},
 		{"the agent's threads", directoriesStall},
 		{"mounts and the controller's time", mountsReachTheirLimit},
 		{"a bucket's disk space and FUSE daemons", daemonsStall},
@@ -107,23 +107,25 @@ func privateImageIsRefused(t *testing.T, w *teamsWorld) {
 	w.cy.unmount(t, blues)
 }
 
-// forksReachTheStoredLimit forks and takes snapshots in turn under maxSize: 64Mi, so that each is larger than the last.
+// forksReachTheStoredLimit fills limits.stored with a workspace and a fork, which count 112Mi each, and two snapshots.
 func forksReachTheStoredLimit(t *testing.T, w *teamsWorld) {
-	ada, p, m := w.ada.under("red-tools"), w.pods["ada-copies"], emptyCopy(64)("fork0")
-	for round := 1; ; round++ {
-		ada.mount(t, p, m)
-		w.in(t, p, "dd", "if=/dev/urandom", fmt.Sprintf("of=%s/%s/file%d", inPod, m.Target, round), "bs=1M", "count=50")
-		s, err := ada.snapshots.Wait(within(t, 2*time.Minute), ada.requestSnapshot(t, p, m.Target), nil)
-		if round == 3 { // 50Mi and 100Mi are stored, and this one has 150Mi
-			if text := fmt.Sprint(err); !strings.Contains(text, v1alpha1.ReasonLimitExceeded) || !strings.Contains(text, "of the 256Mi that limits.stored") {
-				t.Errorf("the third snapshot: %v", err)
-			}
-			break
-		}
-		must(t, err)
-		m = v1alpha1.Mount{Target: fmt.Sprint("fork", round), Snapshot: &v1alpha1.SnapshotSource{Name: s.Name}, CopyOnWrite: copyOfSize(64)}
+	const refusal = "of the 256Mi that limits.stored"
+	ada, p := w.ada.under("red-tools"), w.pods["ada-copies"]
+	template := v1alpha1.WorkspaceTemplate{Size: sizeOf(32), History: v1alpha1.History{Budget: sizeOf(16)}}
+	ada.mount(t, p, workspaceAt("parent", template))
+	w.in(t, p, "dd", "if=/dev/urandom", "of="+inPod+"/parent/file", "bs=1M", "count=13")
+	saved, err := ada.save(within(t, 2*time.Minute), p.Namespace, "parent")
+	must(t, err)
+
+	template.Fork = forkSource(saved)
+	ada.mount(t, p, workspaceAt("first-fork", template))
+	ada.unmount(t, ada.sees(t, ada.request(t, p, workspaceAt("second-fork", template)), v1alpha1.ReasonLimitExceeded, refusal))
+	must(t, ada.takeSnapshot(t, saved))
+	must(t, ada.takeSnapshot(t, saved))
+	if text := fmt.Sprint(ada.takeSnapshot(t, saved)); !strings.Contains(text, v1alpha1.ReasonLimitExceeded) || !strings.Contains(text, refusal) {
+		t.Errorf("the third snapshot: %s", text)
 	}
-	must(t, node.Until(within(t, time.Minute), "the claim to keep only two snapshots", func(context.Context) error {
+	must(t, node.Until(within(t, time.Minute), "the claim to keep the file only for the parent and two snapshots", func(context.Context) error {
 		var bytes int64
 		err := filepath.Walk(w.claim(storedir.Root, "red"), func(_ string, info fs.FileInfo, err error) error {
 			if err == nil {
@@ -131,7 +133,7 @@ func forksReachTheStoredLimit(t *testing.T, w *teamsWorld) {
 			}
 			return err
 		})
-		if err == nil && bytes>>20 != 150 {
+		if err == nil && bytes>>20 != 3*13 {
 			err = fmt.Errorf("it has %d MiB", bytes>>20)
 		}
 		return err
@@ -219,28 +221,31 @@ func checkoutsReachTheirLimit(t *testing.T, w *teamsWorld) {
 	w.ada.sees(t, w.ada.request(t, p, mounts[4]), v1alpha1.ReasonMountFailed, "4 times kinds.git.checkoutSize")
 }
 
-// snapshotsStall keeps a freeze waiting with a write that does not return.
-func snapshotsStall(t *testing.T, w *teamsWorld) {
+// savesStall keeps the freezes of two workspaces waiting, with writes that do not return.
+func savesStall(t *testing.T, w *teamsWorld) {
 	p := w.pods["ada-copies"]
-	w.ada.mount(t, p, several("frozen", 2, emptyCopy(16))...)
-	endWrite := fsfreezetest.BlockWrite(t, w.Path(agentRoot, "pods", string(p.UID), "frozen0/log"))
-	defer endWrite()
-	await := func(s *v1alpha1.MountSnapshot, field, text string) {
-		t.Helper()
-		must(t, node.Until(within(t, time.Minute), text, func(context.Context) error {
-			if out := w.ada.do(t, "kubectl get mountsnapshot "+s.Name+" -o jsonpath='{.status.conditions[0]."+field+"}'"); !strings.Contains(out, text) {
-				return fmt.Errorf("%s has the %s %q", s.Name, field, out)
-			}
-			return nil
+	frozen := several("frozen", 2, func(name string) v1alpha1.Mount {
+		return workspaceAt(name, v1alpha1.WorkspaceTemplate{Size: sizeOf(16)})
+	})
+	w.ada.mount(t, p, frozen...)
+	var endWrites []func()
+	for _, m := range frozen {
+		endWrite := fsfreezetest.BlockWrite(t, w.Path(agentRoot, "pods", string(p.UID), m.Target, "log"))
+		defer endWrite()
+		endWrites = append(endWrites, endWrite)
+		w.ada.do(t, "kubectl patch workspace "+m.Target+` --type=merge -p '{"spec": {"saveRequest": 1}}'`)
+	}
+	w.blueWorks(t, "cy")
+	for i, m := range frozen {
+		if saved := w.ada.do(t, "kubectl get workspace "+m.Target+" -o jsonpath='{.status.saveRequestCheckpoint}'"); saved != "" {
+			t.Errorf("the save of %s has not stalled: %s", m.Target, saved)
+		}
+		endWrites[i]()
+		must(t, node.Until(within(t, 2*time.Minute), "a save of "+m.Target, func(ctx context.Context) error {
+			_, err := w.ada.save(ctx, p.Namespace, m.Target)
+			return err
 		}))
 	}
-	await(w.ada.requestSnapshot(t, p, "frozen0"), "reason", v1alpha1.ReasonInProgress)
-	second := w.ada.requestSnapshot(t, p, "frozen1")
-	await(second, "message", "waiting for another snapshot")
-	w.blueWorks(t, "cy")
-	endWrite()
-	_, err := w.ada.snapshots.Wait(within(t, 2*time.Minute), second, nil)
-	must(t, err)
 }
 
 // directoriesStall locks all of a Pod's directories on the claim, until a resync has probed them.
@@ -404,7 +409,7 @@ func objectsReachTheirLimit(t *testing.T, w *teamsWorld) {
 			t.Fatalf("the object %d: %.300v", i, err)
 		}
 	}
-	if out := w.ada.do(t, "node-mounts can-i"); !regexp.MustCompile(`(?m)^red-tools +100 +32Gi +8 +256Mi$`).MatchString(out) {
+	if out := w.ada.do(t, "node-mounts can-i"); !regexp.MustCompile(`(?m)^red-tools +100 +160Gi +8 +256Mi$`).MatchString(out) {
 		t.Errorf("can-i prints\n%s", out)
 	}
 }

@@ -61,6 +61,7 @@ allow researchers "{bucket: {name: $BUCKET, secretNames: [session]}, readOnly: f
 allow researchers '{secret: {name: large}}'
 allow red-tools '{empty: {}, copyOnWrite: {maxSize: 64Mi}}'
 kubectl patch mountpolicy red-tools --type merge -p '{"spec": {"limits": {"stored": "256Mi"}}}'
+kubectl patch mountpolicy researchers --type merge -p '{"spec": {"limits": {"nodeDisk": "32Gi"}}}'
 own() {
   kubectl create role $1-more -n $2 --verb get,create --resource pods/exec --resource-name $3
   kubectl create rolebinding $1-more -n $2 --role $1-more --user $1
@@ -227,12 +228,19 @@ func (u *teamUser) discard(t *testing.T, o *v1alpha1.MountBinding) {
 	must(t, u.bindings.Discard(within(t, 2*time.Minute), o, ids...))
 }
 
-func (u *teamUser) requestSnapshot(t *testing.T, p *corev1.Pod, target string) *v1alpha1.MountSnapshot {
+func (u *teamUser) save(ctx context.Context, namespace, workspace string) (client.Checkpoint, error) {
+	return client.NewWorkspaces(u.api.CoreV1().RESTClient()).Save(ctx, namespace, workspace, "", u.access.Author)
+}
+
+// takeSnapshot waits until a new snapshot of a checkpoint is stored or refused.
+func (u *teamUser) takeSnapshot(t *testing.T, of client.Checkpoint) error {
 	t.Helper()
-	s, err := u.snapshots.Create(within(t, time.Minute), metav1.ObjectMeta{Namespace: p.Namespace, GenerateName: target + "-"},
-		v1alpha1.MountSnapshotSpec{Access: u.access, Pod: v1alpha1.PodRef{Name: p.Name, UID: p.UID}, Target: target})
+	ctx := within(t, 2*time.Minute)
+	s, err := u.snapshots.Create(ctx, metav1.ObjectMeta{Namespace: of.Namespace, GenerateName: of.Workspace + "-"},
+		v1alpha1.MountSnapshotSpec{Access: u.access, Workspace: &v1alpha1.WorkspaceRef{Name: of.Workspace, Checkpoint: of.Number}})
 	must(t, err)
-	return s
+	_, err = u.snapshots.Wait(ctx, s, nil)
+	return err
 }
 
 // holdAndRevoke has Ada keep each mount of a binding open, and revoke them all.
@@ -263,13 +271,18 @@ func teamFolder(target string) v1alpha1.Mount {
 	return v1alpha1.Mount{Target: target, Home: &v1alpha1.HomeSource{Path: "teams/$(namespace)/" + target}}
 }
 
-func copyOfSize(mebibytes int64) *v1alpha1.CopyOnWrite {
-	return &v1alpha1.CopyOnWrite{Size: resource.NewQuantity(mebibytes<<20, resource.BinarySI)}
+func sizeOf(mebibytes int64) *resource.Quantity {
+	return resource.NewQuantity(mebibytes<<20, resource.BinarySI)
+}
+
+// workspaceAt returns the mount of a workspace whose target is its name.
+func workspaceAt(name string, template v1alpha1.WorkspaceTemplate) v1alpha1.Mount {
+	return v1alpha1.Mount{Target: name, Workspace: &v1alpha1.WorkspaceSource{Name: name, Template: &template}}
 }
 
 func emptyCopy(mebibytes int64) func(string) v1alpha1.Mount {
 	return func(target string) v1alpha1.Mount {
-		return v1alpha1.Mount{Target: target, Empty: &v1alpha1.EmptySource{}, CopyOnWrite: copyOfSize(mebibytes)}
+		return v1alpha1.Mount{Target: target, Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWrite{Size: sizeOf(mebibytes)}}
 	}
 }
 
@@ -291,7 +304,7 @@ func newImage(t *testing.T, name string) (repository, digest string) {
 	return publicRegistryHost + "/teams/" + name, pushTools(t, "teams/"+name, name).digest
 }
 
-// blueWorks has Cy mount each kind, take a snapshot, and revoke. Nothing is cached: she needs a fetch, a holder, a
+// blueWorks has Cy mount each kind, save, take a snapshot, and revoke. Nothing is cached: she needs a fetch, a holder, a
 // daemon, a loop device and disk space.
 func (w *teamsWorld) blueWorks(t *testing.T, pod string) {
 	t.Helper()
@@ -299,17 +312,19 @@ func (w *teamsWorld) blueWorks(t *testing.T, pod string) {
 	w.rounds++
 	name := fmt.Sprint("blue", w.rounds)
 	image, digest := newImage(t, name)
-	code := &v1alpha1.GitSource{URL: w.server.URL(w.repo.Name), Commit: w.repo.CommitFiles(name, map[string]string{"name": name + "\n"})}
+	base := &v1alpha1.GitSource{URL: w.server.URL(w.repo.Name), Commit: w.repo.CommitFiles(name, map[string]string{"name": name + "\n"})}
+	code := workspaceAt(name, v1alpha1.WorkspaceTemplate{Git: base, Size: sizeOf(64), Temporary: true})
+	code.Target = "code"
 	o := w.cy.mount(t, p, v1alpha1.Mount{Target: "home", Home: &v1alpha1.HomeSource{Path: "home/users/$(user)"}},
-		v1alpha1.Mount{Target: "code", Git: code, CopyOnWrite: copyOfSize(64)}, teamBucket("bucket"), largeSecret("keys"), imageAt("tools", image+"@"+digest))
+		code, teamBucket("bucket"), largeSecret("keys"), imageAt("tools", image+"@"+digest))
 	w.wantOutput(t, p, "cd "+inPod+"; echo work | tee home/file code/file >bucket/"+name+"; cat code/name tools/VERSION bucket/data; wc -c <keys/key",
 		name+"\n"+name+"\ndata\n1048576\n")
-	_, err := w.cy.snapshots.Wait(within(t, 2*time.Minute), w.cy.requestSnapshot(t, p, "code"), nil)
+	saved, err := w.cy.save(within(t, 2*time.Minute), p.Namespace, name)
 	must(t, err)
+	must(t, w.cy.takeSnapshot(t, saved))
 	w.cy.unmount(t, o)
 	w.insideOnce(t, p)
-	w.cy.discard(t, o)
-	t.Logf("blue's grant, snapshot and revocation took %s", time.Since(start).Round(time.Millisecond))
+	t.Logf("blue's grant, save, snapshot and revocation took %s", time.Since(start).Round(time.Millisecond))
 }
 
 // components returns the ID of each container of the release. A restart or an eviction changes it.

@@ -150,7 +150,7 @@ func applicationWaitsForItsRequest(t *testing.T, w *cowWorld) {
 		return fmt.Sprintf("target: app, git: {url: %q, commit: %q}", w.server.URL(w.repo.Name), commit)
 	}
 	for _, bad := range []struct{ mount, logged, reason string }{
-		{"target: fork, snapshot: {name: absent}", "fork", v1alpha1.ReasonSnapshotNotFound},
+		{"target: copy, snapshot: {name: absent}", "copy", v1alpha1.ReasonSnapshotNotFound},
 		{repository(strings.Repeat("1", len(w.commit))), "app, which reports " + string(grant.CodeMountFailed), v1alpha1.ReasonMountFailed},
 	} {
 		request(bad.mount)

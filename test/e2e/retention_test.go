@@ -179,15 +179,15 @@ for o in backup["items"]:
 json.dump(backup, sys.stdout)' >backup.json`)
 }
 
-// wantFiles mounts the workspace on one node, and a fork of the snapshot on the other. It leaves the Pods running.
+// wantFiles mounts the workspace on one node, and a copy of the snapshot on the other. It leaves the Pods running.
 func (r restoring) wantFiles(t *testing.T) {
 	t.Helper()
 	resumed := r.first.run(t, r.first.here(pooled(t, "resumed", nil)))
-	fork := r.second.run(t, r.second.here(pooled(t, "fork", nil)))
+	copied := r.second.run(t, r.second.here(pooled(t, "copied", nil)))
 	r.first.apply(t, workspaceBinding(resumed, "app", "ada"))
-	r.first.applyBinding(t, fork.Name, "user: ada, pods: {name: fork}, mounts: [{target: work, snapshot: {name: prepared}}]")
+	r.first.applyBinding(t, copied.Name, "user: ada, pods: {name: copied}, mounts: [{target: work, snapshot: {name: prepared}}]")
 	r.first.wantNotes(t, resumed, "prepared\nlater\n")
-	r.second.wantNotes(t, fork, "prepared\n")
+	r.second.wantNotes(t, copied, "prepared\n")
 }
 
 func (r restoring) restoreObjects(t *testing.T) {

@@ -39,7 +39,7 @@ func TestAnAdministratorSetsUpABucket(t *testing.T) {
 		{"a missing or wrong Secret is reported", bucket.badSecretIsReported},
 		{"the Secret is rotated", bucket.secretIsRotated},
 		{"no grant mounts the store", storeCannotBeMounted},
-		{"a copy is forked on the other node", forkOnTheOtherNode},
+		{"a workspace is forked on the other node", forkOnTheOtherNode},
 		{"a deleted workspace is adopted and purged", deletedWorkspaceIsAdopted},
 		{"a node with many workspaces is drained", bucket.manyWorkspacesAreDrained},
 	} {

@@ -56,10 +56,14 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 	must(t, shared.Wait())
 	l.insideOnce(t, ada, "scratch", "team")
 
-	const fork = "node-mounts grant ada --snapshot drafts --size 64Mi --target fork --wait"
-	if out := asAda("node-mounts snapshot ada scratch drafts; " + fork + "; kubectl exec ada -- touch /mnt/datalayer/fork/more; " +
-		fork + " --reset; kubectl exec ada -- ls /mnt/datalayer/fork; node-mounts revoke ada fork --discard"); !strings.Contains(out, "\ndraft\nfork: its changes are discarded") {
-		t.Errorf("the reset fork does not have exactly the snapshot's file:\n%s", out)
+	asAda(`node-mounts grant ada --workspace drafts --temporary --size 64Mi --target drafts --wait
+kubectl exec ada -- touch /mnt/datalayer/drafts/draft
+node-mounts snapshot ada drafts drafts
+node-mounts revoke ada drafts --wait`)
+	const grantCopy = "node-mounts grant ada --snapshot drafts --size 64Mi --target copy --wait"
+	if out := asAda(grantCopy + "; kubectl exec ada -- touch /mnt/datalayer/copy/more; " +
+		grantCopy + " --reset; kubectl exec ada -- ls /mnt/datalayer/copy; node-mounts revoke ada copy --discard"); !strings.Contains(out, "\ndraft\ncopy: its changes are discarded") {
+		t.Errorf("the reset copy does not have exactly the snapshot's file:\n%s", out)
 	}
 
 	follow("6. Mount as a service")

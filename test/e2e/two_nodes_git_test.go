@@ -8,13 +8,14 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-// workspaceOutlivesItsGitServer resumes and forks a workspace on a node that has never fetched its repository.
+// workspaceOutlivesItsGitServer mounts a workspace and a copy of its snapshot on a node that has never fetched their
+// repository.
 func workspaceOutlivesItsGitServer(t *testing.T, c twoNodes) {
 	admin, server := c.admin(t), c.first.server
 	origin := c.second.create(t, c.second.here(pooled(t, "offline-origin", nil)))
-	fork := c.first.create(t, c.first.here(pooled(t, "offline-fork", nil)))
+	copied := c.first.create(t, c.first.here(pooled(t, "offline-copy", nil)))
 	next := c.first.run(t, c.first.here(pooled(t, "offline-next", nil)))
-	origin, fork = c.second.waitReady(t, origin), c.first.waitReady(t, fork)
+	origin, copied = c.second.waitReady(t, origin), c.first.waitReady(t, copied)
 	repo := gitserver.NewRepository(t, c.first.repo.Root, "offline.git")
 	commit := repo.CommitFiles("main", map[string]string{"README.md": "only one node has fetched this\n"})
 	admin.do(t, "kubectl create secret generic offline --from-literal token=short-lived; kubectl label secret offline "+v1alpha1.MountableLabel+"=true")
@@ -32,15 +33,15 @@ func workspaceOutlivesItsGitServer(t *testing.T, c twoNodes) {
 	c.first.apply(t, "{apiVersion: mounts.datalayer.io/v1alpha1, kind: MountSnapshot, metadata: {name: offline, namespace: "+runtimes+"}, spec: {user: ada, workspace: {name: offline}}}")
 	admin.awaitReason(t, "mountsnapshot/offline", v1alpha1.ReasonStored)
 	c.first.apply(t, workspaceBinding(next, "offline", "ada"))
-	c.first.applyBinding(t, fork.Name, "user: ada, pods: {name: "+fork.Name+"}, mounts: [{target: work, snapshot: {name: offline}}]")
+	c.first.applyBinding(t, copied.Name, "user: ada, pods: {name: "+copied.Name+"}, mounts: [{target: work, snapshot: {name: offline}}]")
 	const script, want = "cd " + inPod + "/work; cat README.md .git/HEAD", "only one node has fetched this\nref: refs/heads/main\n"
 	c.first.wantNotes(t, next, "work\n")
 	c.first.wantOutput(t, next, script, want)
-	c.first.wantNotes(t, fork, "work\n")
-	c.first.wantOutput(t, fork, script, want)
+	c.first.wantNotes(t, copied, "work\n")
+	c.first.wantOutput(t, copied, script, want)
 	admin.do(t, "kubectl wait --for=condition=Saved workspace/offline")
 	if more := server.Count("unavailable") - asked; more > 0 {
 		t.Errorf("the Git server got %d requests", more)
 	}
-	admin.do(t, "kubectl delete mountbinding offline-next offline-fork; node-mounts delete workspace offline; node-mounts delete snapshot offline")
+	admin.do(t, "kubectl delete mountbinding offline-next offline-copy; node-mounts delete workspace offline; node-mounts delete snapshot offline")
 }

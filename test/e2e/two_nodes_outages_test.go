@@ -12,7 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -77,8 +77,9 @@ func partitionDuringRevocation(t *testing.T, c twoNodes) {
 	if out, err := c.first.command(within(t, time.Minute), "wait", far.Name, "-n", runtimes, "--timeout", "2s"); err == nil {
 		t.Errorf("node-mounts wait succeeded during the partition: %s", out)
 	}
-	c.first.mustGrant(t, near, scratch("work"))
-	c.first.fork(t, c.first.requestSnapshot(t, near, "work"), "fork") // by the workspace controller's standby
+	work := c.first.asWorkspace(t, scratch("work")) // by the workspace controller's standby
+	c.first.mustGrant(t, near, work)
+	c.first.takeSnapshot(t, c.first.save(t, work))
 
 	must(t, c.second.Reconnect())
 	c.second.awaitUnmounted(t, far)
@@ -92,22 +93,22 @@ func partitionDuringRevocation(t *testing.T, c twoNodes) {
 
 // lostWork is what was on the second node when it lost power.
 type lostWork struct {
-	pod    *corev1.Pod
-	stored *v1alpha1.MountSnapshot
+	pod   *corev1.Pod
+	saved client.Checkpoint
 }
 
 func (c twoNodes) loseSecondNode(t *testing.T) lostWork {
 	w := c.second
 	c.leadFromSecondNode(t)
 	p := w.run(t, w.here(pooled(t, "lost", nil)))
-	w.mustGrant(t, p, scratch("work"))
+	work := w.asWorkspace(t, scratch("work"))
+	w.mustGrant(t, p, work)
 	w.declareHome(t, p)
 	w.in(t, p, "sh", "-c", "echo stored >"+inPod+"/work/file")
-	s := w.requestSnapshot(t, p, "work")
-	w.fork(t, s, "work")
+	saved := w.save(t, work)
 	must(t, w.Stop())
 	w.awaitNotReady(t)
-	return lostWork{p, s}
+	return lostWork{p, saved}
 }
 
 func upgradeWithANodeDown(t *testing.T, c twoNodes) {
@@ -134,7 +135,6 @@ func upgradeWithANodeDown(t *testing.T, c twoNodes) {
 
 func nodeIsDeleted(t *testing.T, c twoNodes, lost lostWork) {
 	w := c.first
-	pending := w.requestSnapshot(t, lost.pod, "work")
 	must(t, w.api.CoreV1().Nodes().Delete(within(t, time.Minute), c.second.Name(), metav1.DeleteOptions{}))
 	must(t, node.Until(within(t, 3*time.Minute), "the node's Pods to be collected", func(context.Context) error {
 		if left := w.pods(t, "", "", "spec.nodeName="+c.second.Name()); len(left) > 0 {
@@ -142,17 +142,17 @@ func nodeIsDeleted(t *testing.T, c twoNodes, lost lostWork) {
 		}
 		return nil
 	}))
-	if _, err := w.snapshots.Wait(within(t, time.Minute), pending, nil); err == nil || errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a snapshot of the lost Pod: got %v, want a reason", err)
-	} else {
-		t.Logf("a snapshot of the lost Pod: %v", err)
-	}
 
 	// The MountBinding follows the Pod's name to the other node.
 	w.declareHome(t, w.run(t, pooled(t, lost.pod.Name, nil)))
 	p := w.run(t, pooled(t, "restored", nil))
-	w.mustGrant(t, p, w.fork(t, lost.stored, "work"))
-	w.wantOutput(t, p, "cat "+inPod+"/work/file", "stored\n")
+	// Neither a fork nor a snapshot needs the lock, which the lost node still holds.
+	fork := w.fork(t, lost.saved, "fork")
+	w.mustGrant(t, p, fork, w.snapshotCopy(t, lost.saved, "copy"))
+	w.wantOutput(t, p, "cd "+inPod+"; cat fork/file copy/file", "stored\nstored\n")
+	w.discardAll(t, p)
+	w.ok(t, 0, "delete", "workspace", workspaceName(fork), "-n", runtimes)
+	w.mustKubectl(t, "delete", "workspaces", "--all", "--timeout=2m") // the remaining ones are temporary
 	w.purgeAll(t)
 	w.wantStored(t, 0)
 	w.verify(t, 0)

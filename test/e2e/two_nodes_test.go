@@ -15,6 +15,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
@@ -31,18 +32,19 @@ type twoNodes struct {
 	lacksSharedVolume bool
 }
 
-// TestTwoNodes runs its subtests in order. The last ones lose the second node.
+// TestTwoNodes runs its subtests in order. The last ones lose the second node. The store is in a bucket, and the shared
+// volume holds only home folders.
 //
 //soak:also workspaces
 func TestTwoNodes(t *testing.T) {
-	c := newTwoNodes(t, nil)
+	c, bucket := startTwoNodes(t, nil), startBucketStore(t)
+	c.installWithBucket(t, bucket)
 	run := c.runner(t)
-	run("a copy is forked on the other node", forkOnTheOtherNode)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
-	run("checkpoints equal their shadows", func(t *testing.T, c twoNodes) { checkpointsEqualTheirShadows(t, c, 3) })
+	run("workspaces and their forks equal their shadows", bucket.familiesEqualTheirShadows)
 	if !soak.Enabled() {
 		return
 	}
@@ -76,9 +78,14 @@ func newTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 func newTwoNodesWithBucket(t *testing.T, bindMounts map[string]string) (twoNodes, *bucketStore) {
 	c, bucket := startTwoNodes(t, bindMounts), startBucketStore(t)
 	c.replaceVolume(t, bucket)
+	c.installWithBucket(t, bucket)
+	return c, bucket
+}
+
+func (c twoNodes) installWithBucket(t *testing.T, bucket *bucketStore) {
+	c.first.store, c.second.store = bucket, bucket
 	bucket.setSecret(t, c.first.world, bucket.server.Secret())
 	c.first.install(t, slices.Concat(c.values, bucket.values())...)
-	return c, bucket
 }
 
 // replaceVolume deletes the claim, and makes the helpers look for the store in a bucket.
@@ -97,7 +104,7 @@ func startTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 		limitSystemPriorities(t)(o)
 		maps.Copy(o.BindMounts, bindMounts)
 	}}))
-	c := twoNodes{first: w, second: &cowWorld{world: w.join(t), snapshots: w.snapshots}}
+	c := twoNodes{first: w, second: &cowWorld{world: w.join(t)}}
 	w.offerGVisor(t)
 	port := ports.Reserve(t)
 	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
@@ -178,9 +185,16 @@ func forkOnTheOtherNode(t *testing.T, c twoNodes) {
 	from, to := c.second, c.first
 	origin, fork := from.create(t, from.here(pooled(t, "origin", nil))), to.create(t, to.here(pooled(t, "fork", nil)))
 	origin, fork = from.waitReady(t, origin), to.waitReady(t, fork)
-	from.mustGrant(t, origin, scratch("work"))
-	from.in(t, origin, "sh", "-ec", "cd "+inPod+"/work; mkdir -m 700 private; echo result >private/file; ln private/file hard; ln -s hard soft")
-	to.mustGrant(t, fork, to.fork(t, from.requestSnapshot(t, origin, "work"), "work"))
-	to.wantOutput(t, fork, "tenant tree "+inPod+"/work", from.in(t, origin, "tenant", "tree", inPod+"/work"))
-	to.wantOutput(t, fork, "cat "+inPod+"/work/soft", "result\n")
+	work := from.asWorkspace(t, scratch("work"))
+	from.mustGrant(t, origin, work)
+	from.in(t, origin, "sh", "-ec", "cd "+workDir+"; "+edits)
+	forked := to.fork(t, from.save(t, work), "work")
+	to.mustGrant(t, fork, forked)
+	to.wantTree(t, fork, "work", from.in(t, origin, "tenant", "tree", workDir))
+	to.wantOutput(t, fork, "cat "+workDir+"/soft", "key\n")
+	to.discardAll(t, fork)
+	from.discardAll(t, origin)
+	for _, m := range []grant.Mount{forked, work} {
+		to.ok(t, 0, "delete", "workspace", workspaceName(m), "-n", runtimes)
+	}
 }

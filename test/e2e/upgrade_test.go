@@ -188,10 +188,10 @@ func (c *upgradeWorld) storeWork(t *testing.T, p *busyPod, name string) {
 	c.cli(t, "revoke %s stored --wait", p.pod.Name)
 }
 
-// wantWork resumes and forks what storeWork has left. The Pod must be on the other node, which has neither cached.
+// wantWork mounts what storeWork has left. The Pod must be on the other node, which has neither cached.
 func (c *upgradeWorld) wantWork(t *testing.T, p *busyPod, name string) {
 	t.Helper()
-	// A fork has no setuid bits.
+	// A snapshot has no setuid bits.
 	for from, differences := range map[string]string{"workspace": "", "snapshot": ".f...p..... setuid\n"} {
 		c.cli(t, "grant %s --%s %s --size 64Mi --target %[2]s --wait", p.pod.Name, from, name)
 		p.on.wantCopy(t, p.pod, from, name, differences)

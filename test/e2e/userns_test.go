@@ -41,7 +41,7 @@ func podsHaveUserNamespaces(t *testing.T, w *usernsWorld) {
 	}
 	run("a shared folder is mounted, also as an inline volume", bridgeInUserNamespaces)
 	run("the other kinds have the same owners in each range", kindsInUserNamespaces)
-	run("snapshots are forked in both directions", forksAcrossUserNamespaces)
+	run("forks and snapshots pass between the ranges", forksAcrossUserNamespaces)
 	if soak.Enabled() {
 		run("mounts survive a new agent and a reboot", func(t *testing.T, w *usernsWorld) {
 			w.replaceAgent(t)
@@ -173,10 +173,20 @@ func kindsInUserNamespaces(t *testing.T, w *usernsWorld) {
 }
 
 func forksAcrossUserNamespaces(t *testing.T, w *usernsWorld) {
-	w.mustGrant(t, w.plain, w.fork(t, w.requestSnapshot(t, w.root, "app"), "fork"))
+	work := w.asWorkspace(t, w.app())
+	work.Target, work.Owner = "work", "1000:100"
+	w.mustGrant(t, w.root, append(w.everyKind(w.root), work)...)
+	w.in(t, w.root, "sh", "-ec", "cd "+workDir+"; echo new >root; echo more >>README.md; mv a moved")
+	fork := w.fork(t, w.save(t, work), "fork")
+	w.mustGrant(t, w.root, w.everyKind(w.root)...)
+
+	w.mustGrant(t, w.plain, fork)
 	w.wantOutput(t, w.plain, "cd "+inPod+"/fork; echo plain | tee plain >>README.md; stat -c %u:%g README.md moved root", "1000:100\n1000:100\n0:0\n")
-	w.mustGrant(t, w.user, append(w.everyKind(w.user), w.fork(t, w.requestSnapshot(t, w.plain, "fork"), "fork"))...)
-	w.wantOutput(t, w.user, "cd "+inPod+"/fork; echo user >>plain; cat plain; stat -c %u:%g plain root", "plain\nuser\n1000:100\n0:0\n")
+	saved := w.save(t, fork)
+	w.mustGrant(t, w.user, append(w.everyKind(w.user), w.fork(t, saved, "fork"), w.snapshotCopy(t, saved, "copy"))...)
+	for _, target := range []string{"fork", "copy"} {
+		w.wantOutput(t, w.user, "cd "+inPod+"/"+target+"; echo user >>plain; cat plain; stat -c %u:%g plain root", "plain\nuser\n1000:100\n0:0\n")
+	}
 }
 
 func revocationInAUserNamespace(t *testing.T, w *usernsWorld) {

@@ -19,8 +19,6 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/internal/store/records"
-	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -83,14 +81,16 @@ func deleteTasks(t *testing.T, tasks []task, flags ...string) func() {
 
 func deletedPodWaits(t *testing.T, c twoNodes, heirs tenants) {
 	tasks := c.startTasks(t, "deleted", heirs, nil)
-	for i := range tasks {
-		tasks[i].allowsReads = true // a snapshot verifies the packs of the Git base, which it links
+	for _, k := range tasks {
+		k.deleteAndLinger(t)
+		c.first.ok(t, 0, "snapshot", k.pod.Name, "work", k.pod.Name, "-n", runtimes, "--timeout=40s")
+		wantMatch(t, c.first.ok(t, 0, "export", "--snapshot", k.pod.Name, "--path=log", "-n", runtimes), `\Afirst\nlast\n\z`)
+		// The snapshot has saved the workspace, so the final save needs another change.
+		c.second.in(t, k.pod, "sh", "-c", "echo later >"+workDir+"/after-the-snapshot")
+		c.second.copyMount(t, k.pod, "work", k.pod.Name)
 	}
 	endTasks(t, tasks, func() {
 		for _, k := range tasks {
-			k.deleteAndLinger(t)
-			c.first.ok(t, 0, "snapshot", k.pod.Name, "work", k.pod.Name, "-n", runtimes, "--timeout=40s")
-			wantMatch(t, c.first.ok(t, 0, "export", "--snapshot", k.pod.Name, "--path=log", "-n", runtimes), `\Afirst\nlast\n\z`)
 			must(t, os.Remove(k.inHome("stay")))
 		}
 	}, func(hangs []*hang) {
@@ -255,8 +255,8 @@ func lostNodeReturns(t *testing.T, c twoNodes, heirs tenants) {
 		must(t, w.WaitDeleted(within(t, 2*time.Minute), runtimes, name))
 		c.second.leftNothing(t, k.pod)
 		k.follow(t, "--recovered", "writer="+writers[i]+"\n")
-		w.ok(t, 0, "grant", k.heir.Name, "-n", runtimes, "--snapshot=lost", "--target=fork", "--wait")
-		w.wantOutput(t, k.heir, "cd "+inPod+"/fork; cat README.md; [ ! -e c ]", "read me\nfixed\nunsaved\n")
+		w.ok(t, 0, "grant", k.heir.Name, "-n", runtimes, "--snapshot=lost", "--target=copy", "--wait")
+		w.wantOutput(t, k.heir, "cd "+inPod+"/copy; cat README.md; [ ! -e c ]", "read me\nfixed\nunsaved\n")
 		w.mustKubectl(t, "delete", "mountsnapshot/lost")
 		w.awaitWorkspace(t, name, func(o *v1alpha1.Workspace) bool {
 			return len(o.Status.Recovered) == 0 && client.WorkspaceProblem(o) == nil
@@ -348,21 +348,13 @@ func (k task) wantLossReported(t *testing.T) {
 func (k task) outgrow(t *testing.T) {
 	t.Helper()
 	dir := k.first.workspaceDir(t, k.pod.Name)
-	readHead := func() (head records.Record) {
-		// A prune can delete a record while it is being downloaded.
-		must(t, node.Until(within(t, time.Minute), "the newest record", func(ctx context.Context) (err error) {
-			head, err = records.Series{Storage: storage.Local(k.first.store.local(t, dir))}.Head(ctx)
-			return err
-		}))
-		return head
-	}
-	before := readHead()
+	before := k.first.readHead(t, dir)
 	// Otherwise so small a checkpoint would always have room.
 	k.first.mustKubectl(t, "patch", "workspace", k.pod.Name, "--type=merge", "-p", `{"spec": {"history": {"keepLast": 1, "keepHourly": 0, "keepDaily": 0}}}`)
 	for range 16 {
 		k.first.in(t, k.heir, "dd", "if=/dev/urandom", "of="+inPod+"/"+k.pod.Name+"/newer", "bs=1M", "count=24")
 		k.first.ok(t, 0, "save", k.pod.Name, "-n", runtimes)
-		if readHead().Checkpoints[0].Number > before.Newest().Number {
+		if k.first.readHead(t, dir).Checkpoints[0].Number > before.Newest().Number {
 			return
 		}
 	}

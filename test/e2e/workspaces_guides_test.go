@@ -17,7 +17,7 @@ import (
 
 const workspacesPage, exportPage = "docs/tasks/workspaces.md", "docs/tasks/export.md"
 
-const historyPage = "docs/tasks/history.md"
+const historyPage, forksPage = "docs/tasks/history.md", "docs/tasks/forks.md"
 
 func wantMatch(t *testing.T, out string, patterns ...string) {
 	t.Helper()
@@ -28,7 +28,7 @@ func wantMatch(t *testing.T, out string, patterns ...string) {
 	}
 }
 
-// followWorkspaceGuides runs the numbered sections of one page, and the commands of the other.
+// followWorkspaceGuides runs the numbered sections of one page, and the commands of the others.
 func followWorkspaceGuides(t *testing.T, w *cowWorld, manifest []byte) {
 	// sleep ignores SIGTERM.
 	r := w.newGuideReader(t, []byte(strings.Replace(string(manifest), "\n  initContainers:\n  - name", "\n  terminationGracePeriodSeconds: 1\n  initContainers:\n  - name", 1)))
@@ -38,7 +38,7 @@ func followWorkspaceGuides(t *testing.T, w *cowWorld, manifest []byte) {
 	wantMatch(t, r.follow(t, workspacesPage, "2. Create a workspace, and work in it"), "^workspace/ada created: base .*"+w.commit[:7])
 	wantMatch(t, r.follow(t, workspacesPage, "3. Continue in another Pod"), "^half done$")
 	sandbox = w.waitReady(t, sandbox)
-	wantMatch(t, r.follow(t, workspacesPage, "4. Save and fork it"), `^ada +Mounted +\S*app.* 512Mi +\w+ +\d+% +sandbox +True +\d+s +\w+$`, "^mountsnapshot/half-done stored")
+	wantMatch(t, r.follow(t, workspacesPage, "4. Save it, and take a snapshot"), `^ada +Mounted +\S*app.* 512Mi +\w+ +\d+% +sandbox +True +\d+s +\w+$`, "^mountsnapshot/half-done stored")
 
 	local := r
 	local.kubeconfig = filepath.Join(r.dir, "kubeconfig")
@@ -55,7 +55,8 @@ node-mounts snapshot --workspace ada best`)
 		`\Aok\nread me\nfixed\n`, `^{"path":"b/","type":"D"}$`)
 	local.do(t, "node-mounts delete snapshot best; node-mounts revoke sandbox app --wait")
 
-	wantMatch(t, local.follow(t, historyPage, ""), "(?s)^D\tdraft\nOnce upon a time\n.*rewound.*^Once upon a time\n.*^Once upon a time\n.*^  mountsnapshot/first-draft,")
+	wantMatch(t, local.follow(t, historyPage, ""), "(?s)^D\tdraft\nOnce upon a time\n.*rewound.*^Once upon a time\n.*story pinned.*story unpinned.*^  mountsnapshot/first-draft,")
+	wantMatch(t, local.follow(t, forksPage, ""), "(?s)^M\tmain\nD\tmain\n.*project promoted.*^fixed$")
 
 	r.follow(t, workspacesPage, "5. Delete it")
 	w.wantStored(t, 0)

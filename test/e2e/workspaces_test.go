@@ -15,6 +15,8 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -141,7 +143,7 @@ func (k task) wantTerminating(t *testing.T) {
 // awaitWorkspace waits until a Workspace passes check.
 func (w *world) awaitWorkspace(t *testing.T, name string, check func(*v1alpha1.Workspace) bool) *v1alpha1.Workspace {
 	t.Helper()
-	found, err := client.NewWorkspaces(w.api.CoreV1().RESTClient()).Wait(within(t, 2*time.Minute), runtimes, name, check)
+	found, err := w.workspaces().Wait(within(t, 2*time.Minute), runtimes, name, check)
 	must(t, err)
 	return found
 }
@@ -150,6 +152,17 @@ func (w *world) awaitWorkspace(t *testing.T, name string, check func(*v1alpha1.W
 func (w *world) workspaceDir(t *testing.T, name string) string {
 	t.Helper()
 	return storedir.Dir(runtimes, w.awaitWorkspace(t, name, (*v1alpha1.Workspace).Prepared).Status.StoreID)
+}
+
+// readHead returns the newest record in a directory of the store.
+func (w *world) readHead(t *testing.T, dir string) (head records.Record) {
+	t.Helper()
+	// A prune can delete a record while it is being downloaded.
+	must(t, node.Until(within(t, time.Minute), "the newest record", func(ctx context.Context) (err error) {
+		head, err = records.Series{Storage: storage.Local(w.store.local(t, dir))}.Head(ctx)
+		return err
+	}))
+	return head
 }
 
 // mountPath returns a Pod's mount as a path in the machine.

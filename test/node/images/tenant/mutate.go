@@ -19,14 +19,18 @@ import (
 func mutate(args []string, out io.Writer) error {
 	flags := newFlags("mutate")
 	seed, count := flags.Uint64("seed", 0, "of the operations"), flags.Int("count", 100, "of the operations")
+	forkable := flags.Bool("forkable", false, "create nothing that behaves differently in a lower layer")
 	if err := flags.Parse(args); err != nil || flags.NArg() != 2 {
-		return usageError("want [-seed N] [-count N] DIR SHADOW")
+		return usageError("want [-seed N] [-count N] [-forkable] DIR SHADOW")
 	}
 	dir, shadow := flags.Arg(0), flags.Arg(1)
 	ready(out)
 	m := mutator.Mutator{Rand: rand.New(rand.NewPCG(*seed, 0)), Root: shadow, Scope: mutator.Unprivileged}
 	for i := range *count {
 		op := m.Next()
+		if *forkable && differsInLowerLayer(op) {
+			continue
+		}
 		got, want := op.Apply(dir), op.Apply(shadow)
 		gotErrno, _ := errors.AsType[syscall.Errno](got)
 		wantErrno, _ := errors.AsType[syscall.Errno](want)
@@ -35,6 +39,13 @@ func mutate(args []string, out io.Writer) error {
 		}
 	}
 	return nil
+}
+
+// differsInLowerLayer reports whether an operation can create a hard link or a long path. In a lower layer of overlayfs,
+// a write separates hard links, and renaming a directory fails with EXDEV if its path exceeds redirect_max.
+func differsInLowerLayer(op mutator.Operation) bool {
+	const redirectMax = 256
+	return strings.HasPrefix(op.Description, "link ") || len(op.Description) > redirectMax
 }
 
 // printTree prints a line for each path beneath a directory. The lines of a copy are the same.
