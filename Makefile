@@ -372,7 +372,7 @@ docs: ## generate docs/reference/ from the code
 BENCH ?= All
 bench: $(if $(filter Draw,$(BENCH)),,$(MINIO)/installed) ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
 ifeq ($(BENCH),All)
-	for part in Scale Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket RoundTrips StoreReads Burst Node SDK Root Holders; do $(MAKE) bench BENCH=$$part || exit; done
+	for part in Scale Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Forks RoundTrips StoreReads Burst Node SDK Root Holders; do $(MAKE) bench BENCH=$$part || exit; done
 else ifeq ($(BENCH),Draw)
 	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
 else ifeq ($(BENCH),Node)

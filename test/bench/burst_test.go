@@ -49,7 +49,7 @@ func BenchmarkBurst(b *testing.B) {
 		c.startFakeNode(fakeNodeOf(i))
 	}
 	must(b, concurrently(size+1, c.createClaimedPod))
-	controller := c.startController(path)
+	controller := c.startController(path, "controller")
 	c.bind(size, 1) // it is Ready once the controller has filled its caches
 
 	apiBefore, controllerBefore, began := apiserver.ReadUsage(b, c.admin), controller.cpu(), time.Now()
@@ -118,13 +118,19 @@ func (c *release) startFakeNode(name string) {
 	}()
 }
 
-// createClaimedPod creates a SandboxClaim, its Sandbox and its Pod, as agent-sandbox leaves them.
-func (c *release) createClaimedPod(i int) error {
-	ctx, name := c.b.Context(), claimName(i)
-	pod := template(name, fakeNodeOf(i))
+// admissiblePod returns a pooled Pod that the chart's admission policies accept.
+func admissiblePod(name, node string) *corev1.Pod {
+	pod := template(name, node)
 	pod.Labels = map[string]string{grant.NamesFor("").Label: "true"}
 	pod.Spec.AutomountServiceAccountToken = new(false)
 	pod.Spec.SecurityContext = &corev1.PodSecurityContext{SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}}
+	return pod
+}
+
+// createClaimedPod creates a SandboxClaim, its Sandbox and its Pod, as agent-sandbox leaves them.
+func (c *release) createClaimedPod(i int) error {
+	ctx, name := c.b.Context(), claimName(i)
+	pod := admissiblePod(name, fakeNodeOf(i))
 	for _, resource := range []agentsandbox.Resource{agentsandbox.Claims(), agentsandbox.Sandboxes()} {
 		o := &unstructured.Unstructured{Object: map[string]any{
 			"apiVersion": resource.APIVersion, "kind": resource.Kind, "metadata": map[string]any{"name": name},

@@ -34,10 +34,6 @@ measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
 	r.row("bind of a home folder", c.bind.few(), len(c.bind))
 
 	r.fileWork("copy", c.large, c.inCopy, c.onDisk)
-
-	r.snapshots(c.snapshots)
-	r.printf("\n%d Pods in turn forked the snapshot of %s. The first was ready after %.0f ms, the others after %s.\n",
-		len(c.forks), c.snapshots[0], ms(c.forks[0]), c.forks[1:].few())
 }
 
 func (r *report) fileWork(mount string, large *repository, inMount, onDisk fileWork) {
@@ -61,29 +57,4 @@ func (r *report) copyTargets(c copiesResult) {
 	}
 	within(fmt.Sprintf("independent of the size: within 1.5 times a copy of %d files", c.tiny.size.files), 1.5, c.largeCopy, c.tinyCopy)
 	within("a copy ready within 2 times a bind", 2, c.largeCopy, c.bind)
-	r.row(fmt.Sprintf("%d forks of a snapshot on a node unpack it once", len(c.forks)), yes(c.unpacks == 1), count(int(c.unpacks), "unpack"))
-	for _, s := range c.snapshots {
-		plain, synced := ratio(s.snapshot.p50(), s.tar.p50()), ratio(s.snapshot.p50(), s.tarAndSync.p50())
-		r.row(fmt.Sprintf("a snapshot within 2 times `tar` and a sync: %s", s), yes(synced <= 2), fmt.Sprintf("%.2f times; %.2f times `tar` alone", synced, plain))
-	}
-}
-
-func (r *report) snapshots(all []snapshotResult) {
-	r.printf(`
-Snapshots:
-
-- *tar*: %[1]star -cf%[1]s of the same files to the shared volume, which leaves the archive in memory.
-- *and sync*: adds writing it to the disk.
-- *snapshot*: from the request until a watcher has the result. The file is then consistent, hashed and on the disk.
-- *longest write*: of a process that writes every millisecond, during a snapshot of changes that were just written.
-- *reported pause*: the sum of that snapshot's pauses, from its status.
-`, "`")
-	r.table("Changes", "rounds", "tar", "and sync", "snapshot", "longest write", "reported pause")
-	for _, s := range all {
-		r.row(s, len(s.snapshot), s.tar.few(), s.tarAndSync.few(), s.snapshot.few(), s.longestWrite.few(), s.reportedPause.few())
-	}
-}
-
-func (s snapshotResult) String() string {
-	return fmt.Sprintf("%s MB in %s", mb(int64(s.bytes)), count(s.files, "file"))
 }

@@ -19,28 +19,24 @@ import (
 // copiesScale is how much is measured of writable copies.
 type copiesScale struct {
 	large      repositorySize
-	forks      int
-	rounds     int   // of everything that takes about a second
-	grants     int   // of each kind, per round
-	largeBytes []int // the changes in large files, per row
+	rounds     int // of everything that takes about a second
+	grants     int // of each kind, per round
+	largeBytes int // the changes in large files
 }
 
 func newCopiesScale() copiesScale {
 	if testing.Short() {
-		return copiesScale{large: repositorySize{name: "large", files: 300, bytes: 1_500_000}, forks: 3, rounds: 1, grants: 2, largeBytes: []int{20e6}}
+		return copiesScale{large: repositorySize{name: "large", files: 300, bytes: 1_500_000}, rounds: 1, grants: 2, largeBytes: 20e6}
 	}
-	return copiesScale{large: repositorySize{name: "large", files: 10_000, bytes: 50_000_000}, forks: 50, rounds: 5, grants: 6, largeBytes: []int{100e6, 1e9}}
+	return copiesScale{large: repositorySize{name: "large", files: 10_000, bytes: 50_000_000}, rounds: 5, grants: 6, largeBytes: 100e6}
 }
 
-// copiesResult is what writable copies, snapshots and forks cost.
+// copiesResult is what writable copies cost.
 type copiesResult struct {
 	large, tiny               *repository
 	clone                     samples
 	largeCopy, tinyCopy, bind samples // from the grant until it is ready
 	inCopy, onDisk            fileWork
-	snapshots                 []snapshotResult
-	forks                     samples
-	unpacks                   int64
 	took                      time.Duration
 }
 
@@ -86,7 +82,6 @@ func measureCopies(b *testing.B, path string) copiesResult {
 	out := copiesResult{large: large, tiny: tiny}
 	w.measureGrants(&out)
 	out.inCopy, out.onDisk = w.measureFileWork(large, large.writableCopy)
-	w.measureSnapshots(&out)
 	out.took = time.Since(began)
 	return out
 }

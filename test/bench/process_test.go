@@ -28,7 +28,7 @@ type process struct {
 	begun chan struct{} // closed when it logs that it has started
 	done  chan struct{} // it has ended
 
-	unpacks atomic.Int64 // unpacked snapshots, counted from its log
+	unpacks atomic.Int64 // unpacked layers, counted from its log
 
 	mu   sync.Mutex
 	last bytes.Buffer // its log

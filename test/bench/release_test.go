@@ -114,12 +114,13 @@ func writeKubeconfig(b *testing.B, config *rest.Config) string {
 	return path
 }
 
-// startController runs the controller with the chart's arguments and service account.
-func (c *release) startController(path string) *process {
-	found, err := c.admin.AppsV1().Deployments(releaseNamespace).List(c.b.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=controller"})
+// startController runs a component with the chart's arguments and service account. flags override those arguments.
+func (c *release) startController(path, component string, flags ...string) *process {
+	found, err := c.admin.AppsV1().Deployments(releaseNamespace).List(c.b.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=" + component})
 	must(c.b, err)
 	pod := found.Items[0].Spec.Template.Spec
 	cmd := exec.Command(path, append(pod.Containers[0].Args, "--leader-elect=false", "--metrics-listen=0", "--health-listen=0")...)
+	cmd.Args = append(cmd.Args, flags...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+writeKubeconfig(c.b, c.configOf(pod.ServiceAccountName, nil)))
 	return startProcess(c.b, cmd, "Starting workers")
 }

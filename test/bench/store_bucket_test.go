@@ -115,12 +115,13 @@ func newStoreBucketWorld(b *testing.B) *storeBucketWorld {
 	b.Helper()
 	agent, storeProxy := build(b, "cmd/node-mounts-agent"), build(b, "cmd/node-mounts-store")
 	w := &storeBucketWorld{scale: newStoreBucketScale(), minio: storetest.StartMinIO(b)}
-	w.front = w.minio.Front(b, "127.0.0.1:0")
-	w.front.SetLatency(storeLatency)
-	w.front.SetBandwidth(storeBandwidth)
+	w.front = newSlowFront(b, w.minio)
 	cluster := newCluster(b)
 	for i, name := range []string{nodeName, "node-b"} {
-		w.nodes[i] = w.startNode(&world{cluster: cluster, path: agent}, name, storeProxy)
+		n := startStoreNode(&world{cluster: cluster, path: agent}, name, storeProxy, w.minio, w.front)
+		n.pods = []*remotePod{n.newPod("on-"+name, name, 0)}
+		n.pods[0].run(n.node)
+		w.nodes[i] = n
 	}
 	w.storeWorld = &storeWorld{copiesWorld: w.nodes[0].copiesWorld, storeScale: w.scale.storeScale}
 	for key, value := range w.minio.Secret() { // for restic
@@ -129,22 +130,34 @@ func newStoreBucketWorld(b *testing.B) *storeBucketWorld {
 	return w
 }
 
-func (w *storeBucketWorld) startNode(in *world, name, storeProxy string) storeNode {
+// newSlowFront returns a front with the latency and the bandwidth of a cloud's bucket.
+func newSlowFront(b *testing.B, minio *storetest.S3) *storetest.Front {
+	front := minio.Front(b, "127.0.0.1:0")
+	front.SetLatency(storeLatency)
+	front.SetBandwidth(storeBandwidth)
+	return front
+}
+
+func startStoreProxy(b *testing.B, path string, minio *storetest.S3, front *storetest.Front) (_ *process, socket string) {
+	b.Helper()
+	socket = filepath.Join(folder(b), "store.sock")
+	cmd := exec.Command(path, "--url", front.URL(storePrefix), "--socket", socket, "--credentials-dir", minio.CredentialsDir(b))
+	cmd.Env = append(os.Environ(), fmt.Sprint("GOMEMLIMIT=", proxyMemoryLimit*3/4)) // as in the chart
+	return startProcess(b, cmd, "the store's bucket is reachable"), socket
+}
+
+// startStoreNode starts a node without Pods.
+func startStoreNode(in *world, name, storeProxy string, minio *storetest.S3, front *storetest.Front) storeNode {
 	b := in.b
 	b.Helper()
 	in.node = newNodeOnDisk(b, diskFolder(b))
-	n := storeNode{copiesWorld: &copiesWorld{world: in, plain: diskFolder(b)}, socket: filepath.Join(folder(b), "store.sock")}
-	url := w.front.URL(storePrefix)
-	cmd := exec.Command(storeProxy, "--url", url, "--socket", n.socket, "--credentials-dir", w.minio.CredentialsDir(b))
-	cmd.Env = append(os.Environ(), fmt.Sprint("GOMEMLIMIT=", proxyMemoryLimit*3/4)) // as in the chart
-	n.proxy = startProcess(b, cmd, "the store's bucket is reachable")
+	n := storeNode{copiesWorld: &copiesWorld{world: in, plain: diskFolder(b)}}
+	n.proxy, n.socket = startStoreProxy(b, storeProxy, minio, front)
 	args := agenttest.Flags(b, in.node, name, namespace, in.config, agenttest.CopyOnWrite, func(c *agentconfig.Config) {
 		c.SharedVolume.ClaimName = ""
-		c.Store.URL = url
+		c.Store.URL = front.URL(storePrefix)
 	})
 	n.agent = startProcess(b, exec.Command(in.path, append(args, "--store-socket", n.socket)...), agentStarted)
-	n.pods = []*remotePod{in.newPod("on-"+name, name, 0)}
-	n.pods[0].run(in.node)
 	return n
 }
 

@@ -53,7 +53,6 @@ type storeResult struct {
 	firstTree, line, rename, renameTop storedChange
 	firstDatabase, rows                storedChange
 	sameNode, otherNode, unpack, bind  samples
-	forks                              samples
 	quietPause, busyPause, busySave    samples
 	took                               time.Duration
 }
@@ -77,9 +76,6 @@ func BenchmarkStore(b *testing.B) {
 	out.resticVersion = strings.Join(strings.Fields(version)[:2], " ")
 	w.measureTree(&out)
 	w.measureDatabase(&out)
-	var forked copiesResult
-	w.measureForks(&forked)
-	out.forks = forked.forks
 	out.took = time.Since(began)
 	publish(b, storePart(out))
 }

@@ -16,11 +16,9 @@ import (
 
 // event is what a watcher learns of a Pod.
 type event struct {
-	at      time.Time
-	granted bool          // it has a grant annotation
-	status  *grant.Status // nil where it has none that can be read
-	// snapshots is nil where it has no status of snapshots.
-	snapshots  grant.SnapshotStatuses
+	at         time.Time
+	granted    bool          // it has a grant annotation
+	status     *grant.Status // nil where it has none that can be read
 	workspaces grant.WorkspaceReports
 }
 
@@ -78,9 +76,6 @@ func (f *follower) hand(p *corev1.Pod, at time.Time, names grant.Names) {
 		if st, err := grant.DecodeStatus(text); err == nil {
 			e.status = &st
 		}
-	}
-	if text, ok := p.Annotations[names.SnapshotStatus]; ok {
-		e.snapshots = grant.DecodeSnapshotStatuses(text)
 	}
 	e.workspaces = grant.DecodeWorkspaceReports(p.Annotations[names.WorkspaceReports])
 	select {

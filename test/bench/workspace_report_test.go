@@ -84,4 +84,6 @@ Moves to another node. The packs and the tar are in the page cache.
 	}
 }
 
-func (m moveResult) String() string { return snapshotResult{files: m.files, bytes: m.bytes}.String() }
+func (m moveResult) String() string {
+	return fmt.Sprintf("%s MB in %s", mb(int64(m.bytes)), count(m.files, "file"))
+}

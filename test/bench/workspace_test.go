@@ -41,7 +41,7 @@ func BenchmarkWorkspace(b *testing.B) {
 	other := w.addOtherNode()
 	small := w.scale.large
 	out.moves = append(out.moves, w.measureMoves(other, small.files, small.bytes, func(dir string) { w.untar(dir) }))
-	bytes := w.scale.largeBytes[0]
+	bytes := w.scale.largeBytes
 	out.moves = append(out.moves, w.measureMoves(other, bytes/largeFileBytes, bytes, func(dir string) { w.writeLargeFiles(dir, bytes/largeFileBytes) }))
 	out.inWorkspace, out.onDisk = w.measureFileWork(large, func() grant.Mount {
 		m, _ := w.newWorkspace(large.writableCopy())
@@ -80,17 +80,10 @@ type saveResult struct {
 // newWorkspace does what the controller does, and returns the entry and the directory on the claim.
 func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string) {
 	w.b.Helper()
-	base.Workspace, dir = w.createInStore(records.KindWorkspace)
-	base.Size = workspaceSize
-	return base, dir
-}
-
-// createInStore commits the first record of a new object, and returns its name in a grant and its directory.
-func (w *copiesWorld) createInStore(kind records.Kind) (ref, dir string) {
-	w.b.Helper()
 	created := recordstest.Dir{Volume: w.node.SharedVolume, Namespace: namespace, Ref: fmt.Sprintf("bench@%016x", rand.Uint64())}
-	must(w.b, created.Create(w.b.Context(), kind))
-	return created.Ref, created.Path()
+	must(w.b, created.Create(w.b.Context(), records.KindWorkspace))
+	base.Workspace, base.Size = created.Ref, workspaceSize
+	return base, created.Path()
 }
 
 // addOtherNode returns a world with the same cluster and claim, and one Pod.
