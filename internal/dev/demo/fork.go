@@ -9,7 +9,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/diff"
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
 )
 
@@ -68,7 +67,10 @@ func (n *node) tryInFork(ctx context.Context, s *Step, a attempt) error {
 		return err
 	}
 	changes, err := n.diffFork(ctx, a.ref())
-	s.add("its diff since it was forked", changes, err == nil && changes == "A plan.txt")
+	if err != nil {
+		return fmt.Errorf("comparing the fork with its start: %w", err)
+	}
+	s.add("its diff since it was forked", changes, changes == "A plan.txt")
 	return nil
 }
 
@@ -83,7 +85,7 @@ func (n *node) diffFork(ctx context.Context, ref string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	start, err := view.Open(ctx, layer.Content{Changes: *opened.Pinned})
+	start, err := view.OpenLower(ctx, opened.Content, opened.Head.Base)
 	if err != nil {
 		return "", err
 	}
