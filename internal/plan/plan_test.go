@@ -86,17 +86,17 @@ func TestTheRefusalOfADisabledKindExplainsHowToEnableIt(t *testing.T) {
 	}
 }
 
-func TestWithoutAStoreAWorkspaceAndAForkAreRefusedWithTheValuesToSet(t *testing.T) {
+func TestWithoutAStoreAWorkspaceAndASnapshotAreRefusedWithTheValuesToSet(t *testing.T) {
 	const id = "@4f6c1e0a-6d53-4b7e-9a55-0c1d2e3f4a5b"
 	plain := grant.Mount{Kind: grant.KindEmpty, Target: "t", Mode: grant.CopyOnWrite}
-	workspace, fork := plain, plain
+	workspace, ofSnapshot := plain, plain
 	workspace.Workspace = "app" + id
-	fork.Snapshot = "deps" + id
+	ofSnapshot.Snapshot = "deps" + id
 	pol := plan.Policy{LacksStore: true, EnabledKinds: map[grant.Kind]bool{grant.KindEmpty: true}}
 	if p := plan.Build(set(plain), pol); len(p.Mounts) != 1 {
 		t.Errorf("a copy needs no store: %+v", p)
 	}
-	for _, m := range []grant.Mount{workspace, fork} {
+	for _, m := range []grant.Mount{workspace, ofSnapshot} {
 		for want, pol := range map[string]plan.Policy{
 			"Helm value store.url or sharedVolume.claimName":                               pol,
 			"Helm value copyOnWrite.enabled=true, and store.url or sharedVolume.claimName": {LacksStore: true},

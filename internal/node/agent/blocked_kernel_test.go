@@ -18,7 +18,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -37,11 +36,11 @@ func runSplice(dir string) error {
 	return err
 }
 
-func TestASnapshotSucceedsWhileThePodWaitsInSplice(t *testing.T) {
+func TestASaveSucceedsWhileThePodWaitsInSplice(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
+	mustMount(p, newWorkspace(n, scratch("s")))
 	fifo := filepath.Join(p.VolumePath(), "s/pipe")
 	must(t, unix.Mkfifo(fifo, 0o644))
 	pipe, err := os.OpenFile(fifo, os.O_RDWR, 0)
@@ -65,21 +64,19 @@ func TestASnapshotSucceedsWhileThePodWaitsInSplice(t *testing.T) {
 		return false
 	})
 
-	mustSnapshot(p, "s", "a@1")
+	mustSave(p, "s")
 	_, err = pipe.WriteString("later")
 	must(t, errors.Join(err, pipe.Close(), <-exited))
 	mustRead(p, "s/log", "later")
 }
 
-// blockSnapshot requests a snapshot of the target "s" while a write to it does not return. The writer is not in the
-// Pod, so the agent cannot interrupt it. blockSnapshot returns when the freeze is about to wait for that write.
-func blockSnapshot(p *agenttest.Pod, ref string) (endWrite func()) {
-	n, t := p.N, p.N.T
+// blockSave requests a save of the target "s" while a write to it does not return. The writer is not in the
+// Pod, so the agent cannot interrupt it. blockSave returns when the freeze is about to wait for that write.
+func blockSave(p *agenttest.Pod) (endWrite func()) {
+	t := p.N.T
 	t.Helper()
 	endWrite = fsfreezetest.BlockWrite(t, filepath.Join(p.VolumePath(), "s/log"))
-	prepareSnapshot(n, ref)
-	requests := grant.SnapshotRequests{ref: {Target: "s", Copy: mountedCopy(p, "s").ID}}
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
+	p.RequestSave(mountedCopy(p, "s").ID)
 	p.Reconcile()
 	await.Until(t, "the freeze has started", func() bool {
 		return slices.ContainsFunc(watchdogs(p), func(dir string) bool { return fsfreezetest.InSyscall(dir+"/task/*", unix.SYS_IOCTL) })
@@ -98,25 +95,25 @@ func watchdogs(p *agenttest.Pod) (dirs []string) {
 	return dirs
 }
 
-func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t *testing.T) {
+func TestABlockedSaveDelaysNeitherOtherPodsNorRevocationsNorARestart(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.Overlay.MaxPause = time.Hour
 	enableCopyOnWrite(n).MakeSharedDir("data", 0o755, "file")
 	p, other := n.RunningPod("pod"), n.RunningPod("other")
-	mustMount(p, scratch("s"), scratch("t"), dataset("data", "d"))
-	mustMount(other, scratch("s"))
-	endWrite := blockSnapshot(p, "blocked@1")
+	m := workspaceOf(n, scratch("s"))
+	mustMount(p, m, dataset("data", "d"))
+	mustMount(other, newWorkspace(n, scratch("s")))
+	endWrite := blockSave(p)
 
-	mustSnapshot(other, "s", "other@2")
+	mustSave(other, "s")
 	for range 3 {
 		n.Restart()
 		p.Reconcile()
 	}
-	mustSnapshot(p, "t", "sibling@3")
-	await.Until(t, "only the first watchdog is left", func() bool { return len(watchdogs(p)) == 1 })
+	await.Until(t, "only the blocked watchdog and that of the last agent are left", func() bool { return len(watchdogs(p)) <= 2 })
 
-	larger := scratch("s")
+	larger := m
 	larger.Size *= 2
 	p.Grant(larger, dataset("data", "d"))
 	p.Reconcile()
@@ -127,24 +124,23 @@ func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t 
 	endWrite()
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
-	p.Reconcile()
-	mustKeepOnly(other)
+	awaitForgotten(p)
+	suspend(other)
 	mustHaveNoCopies(t, n)
 }
 
-func TestABlockedSnapshotFailsAndLeavesTheMountWritable(t *testing.T) {
+func TestABlockedSaveFailsAndLeavesTheMountWritable(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.Overlay.MaxPause = time.Millisecond
 	p := enableCopyOnWrite(n).RunningPod("pod")
-	mustMount(p, scratch("s"))
-	endWrite := blockSnapshot(p, "a@1")
-	if st := requestSnapshot(p, "s", "a@1"); st.Code != grant.CodeSnapshotFailed || !strings.Contains(st.Message, "a write to the mount has not returned") {
-		t.Errorf("the status is %+v", st)
-	}
-	larger := scratch("s")
+	m := workspaceOf(n, scratch("s"))
+	mustMount(p, m)
+	endWrite := blockSave(p)
+	mustReportOnWorkspace(p, grant.CodeSaveFailed, "a write to the workspace has not returned")
+	larger := m
 	larger.Size *= 2
-	if st := mustMount(p, larger); !strings.Contains(st.Messages["s"], "a snapshot has paused") {
+	if st := mustMount(p, larger); !strings.Contains(st.Messages["s"], "a save has paused") {
 		t.Errorf("the status is %+v", st)
 	}
 	endWrite()

@@ -139,12 +139,6 @@ func TestAnotherUserGetsAnotherCopyAndCannotReachTheFirst(t *testing.T) {
 	p.AwaitStatus(isReady)
 	mustRead(p, "work/ada", "")
 	write(p, "work/bob", "mine")
-	if got := changes(p, "work"); !slices.Equal(got, []string{"A bob"}) {
-		t.Errorf("the changes are %q", got)
-	}
-	if st := snapshotOf(p, grant.SnapshotRequest{Target: "work", Copy: adas.ID}, "a@1"); st.Code != grant.CodeSnapshotFailed {
-		t.Errorf("a snapshot of the first copy has the status %+v", st)
-	}
 	requestDiscards(p, grant.Copy{ID: adas.ID, User: "bob"}, grant.Copy{ID: adas.ID})
 	mustListCopies(p, "work ada false", "work bob true")
 

@@ -1,7 +1,6 @@
 package agent_test
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -122,13 +121,11 @@ func mustRead(p *agenttest.Pod, path, want string) {
 	}
 }
 
-// changes returns what `node-mounts diff` lists by default.
+// changes saves a workspace, and returns what `node-mounts diff` lists of it since its base.
 func changes(p *agenttest.Pod, target string) (lines []string) {
 	p.N.T.Helper()
-	ref := "diff@" + strings.ToLower(rand.Text())
-	mustSnapshot(p, target, ref)
-	defer func() { must(p.N.T, os.RemoveAll(storeDir(p.N, ref))) }()
-	files, err := view.Open(p.N.T.Context(), openStored(p.N, ref).Content)
+	mustSave(p, target)
+	files, err := view.Open(p.N.T.Context(), openStored(p.N, mountedCopy(p, target).Workspace).Content)
 	must(p.N.T, err)
 	_, err = diff.Changes(p.N.T.Context(), files.Base(), files, diff.WithoutIgnored, func(c view.Change) error {
 		lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
@@ -224,8 +221,8 @@ func TestEachPodGetsItsOwnWritableCopyOfARepositoryWhateverItsUser(t *testing.T)
 	mustRead(first, "app/README.md", "first")
 	mustRead(second, "app/README.md", "second!\n")
 	mustRead(reader, "app/README.md", "read me\n")
-	if got, want := changes(first, "app"), []string{"M README.md", "A new", "D run.sh"}; !slices.Equal(got, want) {
-		t.Errorf("the changes are %q, want %q", got, want)
+	if out := gitAs(first, userID, "app", "status", "--short"); out != " M README.md\n D run.sh\n?? new\n" {
+		t.Errorf("git status: %q", out)
 	}
 	if out := gitAs(second, 2000, "app", "status", "--short"); out != " M README.md\n" {
 		t.Errorf("git status: %q", out)

@@ -190,20 +190,21 @@ func mustRevokeAsHeld(p *agenttest.Pod, target string) {
 	p.AwaitStatus(fails(target, grant.CodeHeld))
 }
 
-func TestACutOffWaitsForAWriteAndForASnapshot(t *testing.T) {
+func TestACutOffWaitsForAWriteAndForASave(t *testing.T) {
 	t.Parallel()
 	for reason, block := range map[string]func(*agenttest.Pod) (end func()){
 		"have not reached the disk": func(p *agenttest.Pod) func() {
 			return fsfreezetest.BlockWrite(p.N.T, filepath.Join(p.VolumePath(), "s/log"))
 		},
-		"is still running": func(p *agenttest.Pod) func() { return blockSnapshot(p, "blocked@1") },
+		"is still running": blockSave,
 	} {
 		t.Run(reason, func(t *testing.T) {
 			t.Parallel()
 			n, clock := agenttest.NewNode(t), clocktesting.NewFakeClock(time.Now())
 			n.Overlay.MaxPause, n.Clock = time.Hour, clock
 			p := withGVisor(n).RunningPod("pod")
-			mustMount(p, scratch("s"))
+			m := workspaceOf(n, scratch("s"))
+			mustMount(p, m)
 			file := holdFile(p, "s/file", "1")
 			unblock := block(p)
 			p.Grant()
@@ -218,7 +219,7 @@ func TestACutOffWaitsForAWriteAndForASnapshot(t *testing.T) {
 			must(t, p.Ctr.HeldWrite(file, []byte("2")))
 			p.AwaitStatus(isReady)
 			mustBeCutOff(p, file)
-			mustMount(p, scratch("s"))
+			mustMount(p, m)
 			mustRead(p, "s/file", "2")
 		})
 	}

@@ -82,16 +82,14 @@ func TestACopyKeepsWorkingOnANodeThatAdmitsNothing(t *testing.T) {
 	mustMount(p, scratch("s"))
 	write(p, "s/file", strings.Repeat("x", 6*mebibyte))
 	leaveFree(n.Node, admissionFloor-mebibyte)
-	mustSnapshot(p, "s", "fits@1")
-	mustRefuse(other, forkOf(scratch("s"), "fits@1"), grant.CodeNoSpace, "no room for 7 MiB more")
+	storeSnapshot(n.Node, "fits@1", map[string]string{"file": strings.Repeat("x", 6*mebibyte)})
+	mustRefuse(other, fromSnapshot(scratch("s"), "fits@1"), grant.CodeNoSpace, "no room for 7 MiB more")
 	if found := unpackedSnapshots(n.Node); len(found) > 0 {
 		t.Errorf("the node has unpacked %v", found)
 	}
 
-	// A snapshot needs no space on the node.
 	leaveFree(n.Node, writesFloor-mebibyte)
 	write(p, "s/file", incompressible(6*mebibyte))
-	mustSnapshot(p, "s", "large@2")
 	leaveFree(n.Node, mebibyte)
 	reset(p, "s")
 	p.MustReport(grant.StateReady, []string{"s"}, nil)
@@ -123,10 +121,9 @@ func TestACheckoutLeavesAMarginAboveKubeletsThreshold(t *testing.T) {
 func cacheUnused(n *gitNode, p *agenttest.Pod, name string) {
 	n.T.Helper()
 	n.commit = n.repo.CommitFiles(name, map[string]string{"file": incompressible(2 * mebibyte)})
-	mustMount(p, n.repository("app"), scratch("s"))
-	write(p, "s/file", incompressible(4*mebibyte))
-	mustSnapshot(p, "s", name+"@"+name)
-	mustKeepOnly(p, forkOf(scratch("fork"), name+"@"+name))
+	mustMount(p, n.repository("app"))
+	storeSnapshot(n.Node, name+"@"+name, map[string]string{"file": incompressible(4 * mebibyte)})
+	mustKeepOnly(p, fromSnapshot(scratch("copied"), name+"@"+name))
 	mustKeepOnly(p)
 }
 

@@ -1,244 +1,344 @@
 package agent_test
 
 import (
-	"encoding/binary"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
+	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-// otherID is a user and a group that no Pod runs as.
-const otherID = 70
-
-// pathIn returns a path that leads through the container's own mounts.
-func pathIn(p *agenttest.Pod, rel string) string {
-	return fmt.Sprintf("/proc/%d/root%s%s", p.Ctr.PID(), in, rel)
+// forkFrom acts as the controller: it forks the newest checkpoint of an entry's workspace, and returns the fork's entry.
+func forkFrom(n *agenttest.Node, origin grant.Mount, ref string) grant.Mount {
+	n.T.Helper()
+	must(n.T, inStore(n, ref).CreateFork(n.T.Context(), inStore(n, origin.Workspace)))
+	fork := origin
+	fork.Workspace, fork.Branch, fork.Depth, fork.Secret = ref, "", 0, ""
+	return fork
 }
 
-func podOfUser(n *agenttest.Node, name string, uid, gid int64) *agenttest.Pod {
-	p := n.RunningPod(name)
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SecurityContext.RunAsUser, api.SecurityContext.RunAsGroup = &uid, &gid })
-	return p
+func unpackedPins(n *agenttest.Node) []string {
+	found, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "pinned/ready/*"))
+	return found
 }
 
-// aclFor returns a POSIX ACL that lets one user and one group read, but not the file's own group.
-func aclFor(uid, gid int) []byte {
-	const undefined = 1<<32 - 1
-	acl := binary.LittleEndian.AppendUint32(nil, 2)
-	for _, e := range [][3]int{{0x01, 7, undefined}, {0x02, 5, uid}, {0x04, 0, undefined}, {0x08, 5, gid}, {0x10, 5, undefined}, {0x20, 0, undefined}} {
-		acl = binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(acl, uint32(e[0]|e[1]<<16)), uint32(e[2]))
+func TestAForkHasAllAttributesOfItsCheckpointAndStoresOnlyItsChanges(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, parent := n.RunningPod("origin"), workspaceOf(n, scratch("w"))
+	mustMount(origin, parent)
+	createFilesOfEveryKind(t, pathIn(origin, "w/"))
+	createSparseFiles(t, pathIn(origin, "w/"))
+	write(origin, "w/program", string(randomBytes(40_000)))
+	must(t, os.Chmod(pathIn(origin, "w/program"), 0o755|fs.ModeSetuid|fs.ModeSetgid))
+	want := describeFiles(t, pathIn(origin, "w/"), userID, groupID)
+	mustSave(origin, "w")
+	write(origin, "w/later", "not in the checkpoint")
+
+	for _, id := range []int{userID, 2000} {
+		p := podOfUser(n, fmt.Sprint("fork", id), int64(id), int64(id))
+		mustMount(p, forkFrom(n, parent, fmt.Sprint("fork@", id)))
+		wantSameFiles(t, want, describeFiles(t, pathIn(p, "w/"), id, id))
+		must(t, p.Ctr.AsUser(id, id).WriteFile(in+"w/own", []byte("changed"), 0))
+		if stored := pack.TotalSize(mustSave(p, "w").AllPacks()); stored > 4096 {
+			t.Errorf("the fork stores %d bytes", stored)
+		}
 	}
-	return acl
+	mustRead(origin, "w/own", "content")
 }
 
-// describeFiles returns the attributes and data of each file, with "own" in place of the given user and group.
-func describeFiles(t *testing.T, root string, uid, gid int) map[string]string {
-	t.Helper()
-	files, inodes := map[string]string{}, map[uint64]string{}
-	own := strings.NewReplacer(fmt.Sprint("uid=", uid, " "), "uid=own ", fmt.Sprint("gid=", gid, " "), "gid=own ", string(aclFor(uid, gid)), "own")
-	must(t, filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+func TestOnlyAForkKeepsSetUIDBitsAndOnlyRootReachesThemOnTheNode(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, parent := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, parent)
+	write(p, "w/program", "code")
+	must(t, os.Chmod(pathIn(p, "w/program"), 0o755|fs.ModeSetuid))
+	if mustSnapshot(p, "w", "a@1").Newest().Root != headOf(n).Newest().Root {
+		t.Fatal("the snapshot and the checkpoint differ, so no cache could confuse them")
+	}
+	mustMount(p, forkFrom(n, parent, "fork@f1"), fromSnapshot(scratch("s"), "a@1"))
+	for path, want := range map[string]uint32{pathIn(p, "w/program"): 0o4755, pathIn(p, "s/program"): 0o755} {
 		var st unix.Stat_t
-		must(t, errors.Join(err, unix.Lstat(path, &st)))
-		name := strings.TrimPrefix(path, root)
-		if inodes[st.Ino] == "" {
-			inodes[st.Ino] = name
+		if err := unix.Stat(path, &st); err != nil || st.Mode&0o7777 != want {
+			t.Errorf("%s has the mode %o (%v), want %o", path, st.Mode, err, want)
 		}
-		target, _ := os.Readlink(path)
-		text := fmt.Sprintf("%o uid=%d gid=%d mtime=%v inode=%s target=%s", st.Mode, st.Uid, st.Gid, st.Mtim, inodes[st.Ino], target)
-		buf := make([]byte, 4096)
-		n, err := unix.Llistxattr(path, buf)
-		must(t, err)
-		for _, key := range slices.Sorted(strings.SplitSeq(string(buf[:n]), "\x00")) {
-			if n, err := unix.Lgetxattr(path, key, buf); err == nil {
-				text += fmt.Sprintf(" %s=%s", key, buf[:n])
-			}
-		}
-		if st.Mode&unix.S_IFMT == unix.S_IFREG {
-			text += fmt.Sprint(" size=", st.Size, describeData(t, path))
-		}
-		files[name] = own.Replace(text)
-		return nil
-	}))
-	return files
+	}
+	var entry unix.Stat_t
+	if err := unix.Stat(unpackedPins(n)[0], &entry); err != nil || entry.Uid != 0 || entry.Mode&0o077 != 0 {
+		t.Errorf("the directory around the checkpoint has the owner %d and the mode %o (%v)", entry.Uid, entry.Mode, err)
+	}
 }
 
-// describeData returns the blocks of a file that are not holes.
-func describeData(t *testing.T, path string) (blocks []string) {
-	t.Helper()
-	f, err := os.Open(path)
+func TestAForkOfARepositoryNeedsNoServerAndStoresNoBase(t *testing.T) {
+	t.Parallel()
+	first, second, token := newPrivateNodes(t)
+	first.addHistory()
+	parent := workspaceOf(first.Node, withSecret(copyOf(first.repository("app")), "token"))
+	parent.Branch, parent.Depth = "main", 2
+	origin, p := first.RunningPod("origin"), second.RunningPod("fork")
+	mustMount(origin, parent)
+	const describe = "git fsck --no-dangling 2>&1; git --no-optional-locks status -sb; git show-ref -d; git log --all --stat; cat .git/config"
+	want := first.copyIn(origin).run("echo work >work; " + describe)
+	base := mustSave(origin, "app").Base
+	fork := forkFrom(first.Node, parent, "fork@f1")
+	first.server.BeginOutage()
+	token.isDeleted.Store(true)
+	changeRecord(first.Node, workspaceRef, func(head *records.Record) { head.Base.Source += "-moved" })
+
+	if st := mustMount(p, fork); len(st.Messages) > 0 {
+		t.Errorf("the status is %+v", st)
+	}
+	// diff-index fails unless the index has the files' present attributes, without which git status reads them all.
+	second.copyIn(p).expect("git diff-index --quiet HEAD; "+describe, want)
+	if head := mustSave(p, "app"); head.Git.Exists() || head.Base != base {
+		t.Errorf("the fork's head is %+v", head)
+	}
+	if asked := first.server.Count("unavailable"); asked > 0 {
+		t.Errorf("the server got %d requests", asked)
+	}
+}
+
+// Each layer renames a directory and deletes a file of those beneath it, which a save must find there.
+func TestAForkOfAForkOverASnapshotResumesRewindsAndSurvivesAReboot(t *testing.T) {
+	t.Parallel()
+	first, second := newCopyNodes(t, &gitserver.HTTPS{})
+	first.commit = first.repo.CommitFiles("main", map[string]string{"a/1": "1", "a/2": "2", "a/3": "3", "a/4": "4", "a/kept": "kept"})
+	app, a, b := copyOf(first.repository("app")), first.RunningPod("a"), second.RunningPod("b")
+	mustMount(a, newWorkspace(first.Node, app))
+	first.copyIn(a).run("mv a b; rm b/1; touch b/snapshot")
+	mustSnapshot(a, "app", "base@1")
+	parent := workspaceOn(first.Node, app, "base@1")
+	mustMount(a, parent)
+	first.copyIn(a).run("mkdir in; mv b in/c; rm in/c/2; touch in/c/parent")
+	mustSave(a, "app")
+	must(t, inStore(first.Node, "base@1").Purge(t.Context()))
+
+	fork := forkFrom(first.Node, parent, "fork@f1")
+	incomplete := fork
+	incomplete.Snapshot = ""
+	mustRefuse(b, incomplete, grant.CodeWorkspaceRefused, "starts from a snapshot")
+	mustMount(b, fork)
+	second.copyIn(b).run("mv in/c d; rm d/3 d/snapshot d/parent; touch d/fork")
+	suspend(b)
+	further := forkFrom(first.Node, fork, "further@f2")
+	must(t, inStore(first.Node, fork.Workspace).Purge(t.Context()))
+	mustMount(a, further)
+	first.copyIn(a).expect("ls d; mv d e; rm e/4", "4\nfork\nkept\n")
+	suspend(a)
+
+	for range 2 { // the second time from the kept image
+		suspend(b)
+		mustMount(b, further)
+		second.copyIn(b).expect("echo */*", "e/fork e/kept\n")
+	}
+	head, err := inStore(b.N, further.Workspace).RequestRewind(t.Context(), storedHead(b.N, further.Workspace).Checkpoints[0].Number)
 	must(t, err)
-	defer f.Close()
-	for at, err := f.Seek(0, unix.SEEK_DATA); err == nil; at, err = f.Seek(at+4096, unix.SEEK_DATA) {
-		block := make([]byte, 4096)
-		_, _ = f.ReadAt(block, at) // the last one is short
-		if blocks = append(blocks, fmt.Sprint(at, ":", strings.Trim(string(block), "\x00"))); len(blocks) > 10 {
-			t.Fatalf("%s has lost its holes", path)
-		}
-	}
-	return blocks
+	b.NameRecord(head.Writer.ID, head.Number)
+	awaitReport(b, func(r grant.WorkspaceReport) bool { return r.Rewind == head.Rewind.Request })
+	reboot(t, second.Node, b)
+	startAgain(b)
+	second.copyIn(b).expect("echo */*", "d/4 d/fork d/kept\n")
 }
 
-func createFilesOfEveryKind(t *testing.T, root string) {
+func TestAForkOfARootWorksInAnotherUserNamespace(t *testing.T) {
+	t.Parallel()
+	n := newHolderNode(t)
+	origin, p := n.RunningPodInUserNamespace("origin", highRange), n.RunningPodInUserNamespace("fork", lowRange)
+	parent := workspaceOf(n, holdSystem(t, origin))
+	mustMount(origin, parent)
+	must(t, origin.Ctr.WriteFile(in+"rootfs/usr/bin/sudo", []byte("code"), 0o755))
+	must(t, origin.Ctr.Chmod(in+"rootfs/usr/bin/sudo", 0o755|fs.ModeSetuid))
+	must(t, origin.Ctr.Remove(in+"rootfs/var/log/boot"))
+	mustSave(origin, rootfs.Target)
+
+	mustMount(p, forkFrom(n, parent, "fork@f1"))
+	mustHaveInitLayer(t, p)
+	wantOwners(p, "rootfs", "0:0", "rootfs/usr/bin/sudo", "0:0")
+	if info, err := os.Stat(inRoot(p, "usr/bin/sudo")); err != nil || info.Mode()&fs.ModeSetuid == 0 {
+		t.Errorf("sudo is %+v, %v", info, err)
+	}
+	mustRead(p, "rootfs/var/log/boot", "")
+	must(t, p.Ctr.WriteFile(in+"rootfs/usr/bin/sudo", []byte("copied up"), 0))
+	suspend(p)
+	suspend(origin)
+	mustHaveNoCopies(t, n)
+}
+
+// parentReads counts a node's reads of the workspace workspaceRef, and blocks those of packs until proceed is called.
+type parentReads struct {
+	ofRecords, ofPacks atomic.Int64
+	proceed            func()
+}
+
+// nodeWithBlockedParent returns another node with the store of n.
+func nodeWithBlockedParent(t *testing.T, n *agenttest.Node) (*agenttest.Node, *parentReads) {
 	t.Helper()
-	for _, f := range []struct {
-		name     string
-		mode     uint32
-		uid, gid int
-	}{
-		{"sticky", unix.S_IFDIR | 0o1777, 0, 0},
-		{"sticky/theirs", unix.S_IFREG | 0o644, otherID, otherID},
-		{"setgid", unix.S_IFDIR | 0o2775, userID, otherID},
-		{"setgid/plain", unix.S_IFDIR | 0o755, userID, groupID},
-		{"root-only", unix.S_IFDIR | 0o700, 0, 0},
-		{"root-only/key", unix.S_IFREG | 0o644, 0, 0},
-		{"large-ids", unix.S_IFREG | 0o600, 1 << 30, 1 << 30},
-		{"acl", unix.S_IFREG | 0o600, 0, groupID},
-		{"fifo", unix.S_IFIFO | 0o640, userID, groupID},
-		{"own", unix.S_IFREG | 0o600, userID, groupID},
-	} {
-		if f.mode&unix.S_IFMT == unix.S_IFDIR {
-			must(t, os.Mkdir(root+f.name, 0))
-		} else {
-			must(t, unix.Mknod(root+f.name, f.mode, 0))
+	ctx, proceed := context.WithCancel(t.Context())
+	other, reads, dir := copyNodeBeside(t, n), &parentReads{proceed: proceed}, inStore(n, workspaceRef).Series().Dir
+	other.InterceptStore(func(op storagetest.Op, name string, perform func() error) error {
+		switch {
+		case op != storagetest.Read:
+		case strings.HasPrefix(name, dir+"/records/"):
+			reads.ofRecords.Add(1)
+		case strings.HasPrefix(name, dir+"/packs/"):
+			reads.ofPacks.Add(1)
+			<-ctx.Done()
 		}
-		must(t, errors.Join(os.Chown(root+f.name, f.uid, f.gid), unix.Chmod(root+f.name, f.mode&0o7777)))
-	}
-	must(t, errors.Join(
-		os.WriteFile(root+"own", []byte("content"), 0), os.Link(root+"own", root+"setgid/link"), os.Link(root+"fifo", root+"setgid/fifo"),
-		os.Symlink("own", root+"symlink"), os.Lchown(root+"symlink", otherID, groupID),
-		unix.Setxattr(root+"own", "user.a=%3D", []byte("\x00\xff\n"), 0), unix.Setxattr(root+"own", "user.empty", nil, 0),
-		unix.Setxattr(root+"acl", "system.posix_acl_access", aclFor(otherID, otherID), 0),
-		unix.Setxattr(root+"large-ids", "system.posix_acl_access", aclFor(userID, groupID), 0),
-		unix.Setxattr(root+"setgid", "system.posix_acl_default", aclFor(userID, groupID), 0),
-		unix.Setxattr(root, "user.root", []byte("value"), 0), os.Chown(root, userID, otherID), unix.Chmod(root, 0o2700),
-	))
+		return perform()
+	})
+	other.Restart()
+	return other, reads
 }
 
-// createSparseFiles creates files as LMDB does: a few pages of data, and the size of the whole mapping.
-func createSparseFiles(t *testing.T, root string) {
-	t.Helper()
-	for name, offsets := range map[string][]int64{"data.mdb": {0, 4096, 1 << 30}, "hole": nil, "tail": {1<<40 - 4}} {
-		f, err := os.Create(root + name)
-		must(t, err)
-		for _, at := range offsets {
-			_, err := f.WriteAt([]byte("page"), at)
-			must(t, err)
-		}
-		must(t, errors.Join(f.Truncate(1<<40), f.Close()))
-	}
+// startUnpack grants a fork, and returns once the node has read the parent's record for it and waits for a pack.
+func (r *parentReads) startUnpack(p *agenttest.Pod, fork grant.Mount) {
+	before := r.ofRecords.Load()
+	p.Grant(fork)
+	p.Reconcile()
+	await.Until(p.N.T, "the unpacking has started", func() bool { return r.ofRecords.Load() > before && r.ofPacks.Load() > 0 })
 }
 
-func wantSameFiles(t *testing.T, origin, fork map[string]string) {
-	t.Helper()
-	all := maps.Clone(origin)
-	maps.Copy(all, fork)
-	for name := range all {
-		if origin[name] != fork[name] {
-			t.Errorf("%q is\n%q in the fork, want\n%q", name, fork[name], origin[name])
-		}
-	}
+// savedParent returns a Pod whose workspace at "w" has saved these files, one after the other.
+func savedParent(n *agenttest.Node, names ...string) (_ *agenttest.Pod, parent grant.Mount, contents map[string]string) {
+	p, parent := n.RunningPod("origin"), workspaceOf(n, scratch("w"))
+	mustMount(p, parent)
+	return p, parent, saveFiles(p, names...)
 }
 
-func TestForksOfForksHaveTheAttributesOfTheirOriginWithTheirOwnUser(t *testing.T) {
+func TestTheForksOfACheckpointShareOneDownloadWhichDelaysNoOtherFork(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	origin := n.RunningPod("origin")
-	mustMount(origin, scratch("s"))
-	createFilesOfEveryKind(t, pathIn(origin, "s/"))
-	want := describeFiles(t, pathIn(origin, "s/"), userID, groupID)
-	mustSnapshot(origin, "s", "descendant@0")
-	for i, c := range []struct {
-		ref      string
-		uid, gid int
-	}{{"descendant@0", 2000, 200}, {"descendant@0", userID, groupID}, {"descendant@1", 3000, 300}, {"descendant@3", userID, groupID}} {
-		fork := podOfUser(n, fmt.Sprint("fork", i), int64(c.uid), int64(c.gid))
-		mustMount(fork, forkOf(scratch("s"), c.ref))
-		wantSameFiles(t, want, describeFiles(t, pathIn(fork, "s/"), c.uid, c.gid))
-		mustSnapshot(fork, "s", fmt.Sprint("descendant@", i+1))
+	origin, parent, files := savedParent(n, "file")
+	alone, readsOfOne := nodeWithBlockedParent(t, n)
+	readsOfOne.proceed()
+	mustMount(alone.RunningPod("alone"), forkFrom(n, parent, "fork@f0"))
 
-		user := fork.Ctr.AsUser(c.uid, c.gid)
-		for _, name := range []string{"root-only/key", "acl"} {
-			_, err := user.ReadFile(in + "s/" + name)
-			wants(t, "reading "+name, err, unix.EACCES)
-		}
-		wants(t, "removing another user's file from a sticky directory", user.Remove(in+"s/sticky/theirs"), unix.EPERM)
-		must(t, user.WriteFile(in+"s/own", nil, 0))
+	other, reads := nodeWithBlockedParent(t, n)
+	a, b, c := other.RunningPod("a"), other.RunningPod("b"), other.RunningPod("c")
+	reads.startUnpack(a, forkFrom(n, parent, "fork@f1"))
+	reads.startUnpack(b, forkFrom(n, parent, "fork@f2"))
+	unrelated := newWorkspace(n, scratch("u"))
+	mustMount(origin, parent, unrelated)
+	mustSave(origin, "u")
+	mustMount(c, forkFrom(n, unrelated, "fork@u1"))
+
+	reads.proceed()
+	a.AwaitStatus(isReady)
+	b.AwaitStatus(isReady)
+	mustMount(c, forkFrom(n, parent, "fork@f3"))
+	for _, p := range []*agenttest.Pod{a, b, c} {
+		mustReadAll(p, files)
+	}
+	if packs, heads := reads.ofPacks.Load(), reads.ofRecords.Load(); packs != readsOfOne.ofPacks.Load() || heads != 3 {
+		t.Errorf("three forks have read %d records, and packs %d times; one reads packs %d times", heads, packs, readsOfOne.ofPacks.Load())
 	}
 }
 
-func TestSparseFilesStaySparseInSnapshotsAndForks(t *testing.T) {
+func TestUnpackingAForkSurvivesARestartAndTheParentsRepackingAndRevealsNoDeletedFile(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	p := n.RunningPod("pod")
-	mounts := []grant.Mount{scratch("s0")}
-	mustMount(p, mounts...)
-	createSparseFiles(t, pathIn(p, "s0/"))
-	want := describeFiles(t, pathIn(p, "s0/"), userID, groupID)
-	for i := range 2 {
-		ref, fork := fmt.Sprint("descendant@", i), fmt.Sprint("s", i+1)
-		if head := mustSnapshot(p, fmt.Sprint("s", i), ref); pack.TotalSize(head.Packs) > 64<<10 {
-			t.Errorf("the snapshot is %+v", head)
-		}
-		mounts = append(mounts, forkOf(scratch(fork), ref))
-		mustMount(p, mounts...)
-		wantSameFiles(t, want, describeFiles(t, pathIn(p, fork+"/"), userID, groupID))
+	origin, parent, _ := savedParent(n)
+	write(origin, "w/secret", "deleted before the checkpoint")
+	files := saveFiles(origin, "kept")
+	shared := packPath(n, workspaceRef, headOf(n).Packs[0])
+	must(t, origin.Ctr.Remove(in+"w/secret"))
+	mustSave(origin, "w")
+	mustMount(n.RunningPod("early"), forkFrom(n, parent, "fork@f0"))
+	if unpacked, _ := filepath.Glob(unpackedPins(n)[0] + "/tree/*"); len(unpacked) != 1 {
+		t.Errorf("from a pack with a deleted file, the node has unpacked %v", unpacked)
 	}
+
+	other, reads := nodeWithBlockedParent(t, n)
+	p, fork := other.RunningPod("fork"), forkFrom(n, parent, "fork@f1")
+	reads.startUnpack(p, fork)
+	other.Restart()
+	reads.startUnpack(p, fork)
+	head, err := inStore(n, workspaceRef).RequestDrop(t.Context())
+	must(t, err)
+	origin.NameRecord(head.Writer.ID, head.Number)
+	origin.Reconcile()
+	await.Until(t, "the parent has replaced the pack", func() bool { return unix.Access(shared, unix.F_OK) != nil })
+	reads.proceed()
+	p.AwaitStatus(isReady)
+	mustReadAll(p, files)
+	mustRead(p, "w/secret", "")
 }
 
-func TestTheRootOfACopyKeepsItsAttributesThroughAReboot(t *testing.T) {
+func TestAForkWithoutItsParentKeepsItsChangesAndGetsNoNewCopy(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
-	mustSnapshot(p, "s", "a@1")
-	mustMount(p, scratch("s"), forkOf(scratch("fork"), "a@1"))
-	want := map[string]map[string]string{}
-	for _, root := range []string{"s/", "fork/"} {
-		must(t, errors.Join(os.Chown(pathIn(p, root), otherID, otherID), os.Chmod(pathIn(p, root), 0o700)))
-		want[root] = describeFiles(t, pathIn(p, root), userID, groupID)
-	}
+	p, parent, files := savedParent(n, "file")
+	suspend(p)
+	fork, unpinned := forkFrom(n, parent, "fork@f1"), forkFrom(n, parent, "unpinned@f2")
+	mustMount(p, fork)
+	write(p, "w/work", "unsaved")
+	changeRecord(n, workspaceRef, func(head *records.Record) { head.RemoveFork("f2") })
+	mustRefuse(n.RunningPod("unpinned"), unpinned, grant.CodeWorkspaceRefused, "no longer kept")
+
+	dir, backup := storeDir(n, workspaceRef), filepath.Join(n.SharedVolume, "backup")
+	must(t, os.CopyFS(backup, os.DirFS(dir)))
+	must(t, inStore(n, workspaceRef).Purge(t.Context()))
 	reboot(t, n, p)
 	startAgain(p)
-	for root, files := range want {
-		wantSameFiles(t, files, describeFiles(t, pathIn(p, root), userID, groupID))
-	}
+	mustReadAll(p, files)
+	must(t, p.Ctr.Remove(in+"w/file"))
+
+	// The node now loses the checkpoint too, so the final save sees no lower layer.
+	must(t, os.RemoveAll(unpackedPins(n)[0]))
+	suspend(p)
+	next := copyNodeBeside(t, n).RunningPod("next")
+	mustRefuse(next, fork, grant.CodeWorkspaceRefused, "parent ada")
+	suspend(next)
+	must(t, errors.Join(os.RemoveAll(dir), os.Rename(backup, dir)))
+	mustMount(next, fork)
+	mustReadAll(next, map[string]string{"work": "unsaved", "file": ""})
 }
 
-func TestASnapshotThatWasReplacedOnTheClaimIsRefusedAlthoughItMatchesItsRecord(t *testing.T) {
+func TestAForkOfADamagedCheckpointIsRefusedUntilTheParentHasHealedIt(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	origin, p := n.RunningPod("origin"), n.RunningPod("pod")
-	mustMount(origin, scratch("s"))
-	write(origin, "s/file", "genuine")
-	genuine := mustSnapshot(origin, "s", "a@1")
-	pinned := withDigest(n, "a@1")
-	write(origin, "s/file", "forged")
-	forged := mustSnapshot(origin, "s", "a@2")
-	dir, kept := storeDir(n, "a@1"), filepath.Join(n.SharedVolume, "kept")
-	must(t, errors.Join(os.Rename(dir, kept), os.Rename(storeDir(n, "a@2"), dir)))
+	origin, parent, files := savedParent(n, "victim")
+	p, fork := n.RunningPod("fork"), forkFrom(n, parent, "fork@f1")
+	flipByte(n, files["victim"])
+	mustRefuse(p, fork, grant.CodeWorkspaceRefused, "the parent ada of the fork fork is damaged")
+	suspend(p)
+	mustSave(origin, "w")
+	mustMount(p, fork)
+	mustReadAll(p, files)
+}
 
-	mustMount(origin, scratch("s"), forkOf(scratch("cached"), "a@1")) // this must not get into a fork with the digest
-	mustRefuse(p, forkOf(scratch("s"), pinned), grant.CodeSnapshotRefused, "digest")
+func TestTheCheckpointOfAForkCountsAgainstTheNodesDisk(t *testing.T) {
+	t.Parallel()
+	n := newSmallNode(t)
+	p, parent := n.RunningPod("pod"), workspaceOf(n.Node, scratch("w"))
+	_, err := checkpointstest.Save(t.Context(), inStore(n.Node, workspaceRef).Series(), map[string]string{"file": strings.Repeat("x", 6*mebibyte)})
+	must(t, err)
+	leaveFree(n.Node, admissionFloor+2*mebibyte)
+	mustRefuse(p, forkFrom(n.Node, parent, "fork@f1"), grant.CodeNoSpace, "no room for 7 MiB more")
+}
 
-	// The record is the genuine one, and its pack is forged.
-	planted, intact := packPath(n, "a@1", genuine.Packs[0]), filepath.Join(n.SharedVolume, "intact")
-	must(t, errors.Join(os.Rename(dir, storeDir(n, "a@2")), os.Rename(kept, dir)))
-	must(t, errors.Join(os.Rename(planted, intact), os.Rename(packPath(n, "a@2", forged.Packs[0]), planted)))
-	mustRefuse(p, forkOf(scratch("t"), pinned), grant.CodeSnapshotRefused, "damaged")
-	must(t, os.Rename(intact, planted))
-	mustMount(p, forkOf(scratch("u"), pinned))
-	mustRead(p, "u/file", "genuine")
+func TestAForkOfAForkIsRefusedBeforeItHasItsOriginsChanges(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	_, parent, _ := savedParent(n, "file")
+	fork := forkFrom(n, parent, "fork@f1")
+	changeRecord(n, fork.Workspace, func(head *records.Record) { head.Object.Origin.Fork.ID = "f0" })
+	mustRefuse(n.RunningPod("early"), fork, grant.CodeWorkspaceRefused, "still being prepared")
 }

@@ -3,9 +3,7 @@ package agent_test
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -102,17 +100,17 @@ func TestAWorkspaceAndItsSnapshotNeedNeitherTheGitServerNorItsSecretAgain(t *tes
 		t.Errorf("the node that has the workspace's checkout has restored %v", found)
 	}
 	suspend(origin)
-	resumed, fork := second.RunningPod("resumed"), second.RunningPod("fork")
+	resumed, copied := second.RunningPod("resumed"), second.RunningPod("copied")
 	for range 2 { // the second time, each is granted again after a revocation
 		mustMount(resumed, app)
-		mustMount(fork, forkOf(plain, withDigest(first.Node, "work@1")))
+		mustMount(copied, fromSnapshot(plain, withDigest(first.Node, "work@1")))
 		second.copyIn(resumed).expect(describe, want)
-		second.copyIn(fork).expect(describe, want)
+		second.copyIn(copied).expect(describe, want)
 		suspend(resumed)
-		mustMount(fork)
+		mustMount(copied)
 	}
 	mustMount(resumed, app)
-	reboot(t, second.Node, resumed, fork)
+	reboot(t, second.Node, resumed, copied)
 	startAgain(resumed)
 	bases, checkouts := restoredBases(second.Node), second.checkouts()
 	if asked := first.server.Count("unavailable"); asked != 0 || len(bases) != 1 || len(checkouts) != 0 {
@@ -134,16 +132,16 @@ func TestGitTakesTheFilesOfARestoredBaseForUnchanged(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	enableCopyOnWrite(n.Node)
-	app, origin, fork := copyOf(n.repository("app")), n.RunningPod("origin"), n.RunningPod("fork")
-	mustMount(origin, app)
+	app, origin, copied := copyOf(n.repository("app")), n.RunningPod("origin"), n.RunningPod("copied")
+	mustMount(origin, newWorkspace(n.Node, app))
 	mustSnapshot(origin, "app", "bare@1")
-	mustMount(fork, forkOf(app, "bare@1"))
-	n.copyIn(fork).expect("git diff-index --quiet HEAD; git reset -q --hard; git status -s", "")
+	mustMount(copied, fromSnapshot(app, "bare@1"))
+	n.copyIn(copied).expect("git diff-index --quiet HEAD; git reset -q --hard; git status -s", "")
 	if found, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies/*/disk/upper/README.md")); len(found) > 0 {
 		t.Errorf("git has rewritten %v", found)
 	}
 	other := podOfUser(n.Node, "other", 2000, groupID)
-	mustMount(other, forkOf(app, "bare@1"))
+	mustMount(other, fromSnapshot(app, "bare@1"))
 	gitAs(other, 2000, "app", "diff-index", "--quiet", "HEAD")
 	gitAs(other, 2000, "app", "commit", "--allow-empty", "-m", "mine")
 }
@@ -176,9 +174,9 @@ func TestAnotherURLGetsAStoredBaseOnlyOnceItHasServedTheCommit(t *testing.T) {
 
 	moved := app
 	moved.Source = first.server.URL(other.Name)
-	fork := forkOf(moved, "work@1")
-	fork.Workspace = ""
-	for i, m := range []grant.Mount{moved, fork} {
+	copied := fromSnapshot(moved, "work@1")
+	copied.Workspace = ""
+	for i, m := range []grant.Mount{moved, copied} {
 		for _, n := range []*gitNode{first, second} {
 			refused := n.RunningPod(fmt.Sprint("refused", i))
 			mustRefuse(refused, m, grant.CodeMountFailed, "came from another URL")
@@ -313,13 +311,13 @@ func TestADamagedGitBaseIsHealedFromANodeOrFromTheServer(t *testing.T) {
 	}
 }
 
-func TestAForkGetsNoOtherBaseThanItsSnapshotNames(t *testing.T) {
+func TestACopyGetsNoOtherBaseThanItsSnapshotNames(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	enableCopyOnWrite(n.Node)
 	app, origin := copyOf(n.repository("app")), n.RunningPod("origin")
 	n.commit = n.repo.CommitFiles("main", map[string]string{"README.md": "forged\n"}, n.commit)
-	mustMount(origin, app, copyOf(n.repository("forged")))
+	mustMount(origin, newWorkspace(n.Node, app), newWorkspace(n.Node, copyOf(n.repository("forged"))))
 	mustSnapshot(origin, "app", "genuine@1")
 	forged := mustSnapshot(origin, "forged", "forged@2").Git
 	for _, p := range forged.Packs {
@@ -327,29 +325,9 @@ func TestAForkGetsNoOtherBaseThanItsSnapshotNames(t *testing.T) {
 	}
 	changeRecord(n.Node, "genuine@1", func(head *records.Record) { head.Git = forged })
 
-	fork, p := forkOf(app, withDigest(n.Node, "genuine@1")), n.RunningPod("fork")
-	mustMount(p, fork)
+	copied, p := fromSnapshot(app, withDigest(n.Node, "genuine@1")), n.RunningPod("copied")
+	mustMount(p, copied)
 	mustRead(p, "app/README.md", "read me\n")
-}
-
-func TestATemporarySnapshotHasNoBaseAndTheLimitOfAnyOtherCoversIt(t *testing.T) {
-	t.Parallel()
-	n := newGitNode(t, &gitserver.HTTPS{})
-	enableCopyOnWrite(n.Node)
-	n.commit = n.repo.CommitFiles("main", map[string]string{"large": string(randomBytes(mebibyte))})
-	p := n.RunningPod("pod")
-	mustMount(p, copyOf(n.repository("app")))
-	request := grant.SnapshotRequest{Target: "app", Copy: mountedCopy(p, "app").ID, MaxBytes: mebibyte}
-	if st := snapshotOf(p, request, "whole@1"); st.Code != grant.CodeLimitExceeded {
-		t.Errorf("with its base, the status is %+v", st)
-	}
-	if left, err := os.ReadDir(storeDir(n.Node, "whole@1") + "/packs"); len(left) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the store has %v (%v)", left, err)
-	}
-	request.WithoutBase = true
-	if st := snapshotOf(p, request, "changes@2"); st.Digest == "" || st.BaseIsStored {
-		t.Errorf("without its base, the status is %+v", st)
-	}
 }
 
 func TestAPodRestoresNoMoreBasesThanItCouldCheckOut(t *testing.T) {
@@ -358,16 +336,16 @@ func TestAPodRestoresNoMoreBasesThanItCouldCheckOut(t *testing.T) {
 	second.limits.Bytes = 1 // a lower setting must not lock a user out
 	second.Restart()
 	origin := first.RunningPod("origin")
-	var forks []grant.Mount
+	var copies []grant.Mount
 	for i := range 2 {
 		first.commit = first.repo.CommitFiles("main", map[string]string{"README.md": fmt.Sprint(i)})
 		app, ref := copyOf(first.repository(fmt.Sprint("app", i))), fmt.Sprint("app@", i)
-		mustMount(origin, app)
+		mustMount(origin, newWorkspace(first.Node, app))
 		mustSnapshot(origin, app.Target, ref)
-		forks = append(forks, forkOf(app, ref))
+		copies = append(copies, fromSnapshot(app, ref))
 	}
 	p := second.RunningPod("pod")
-	mustMount(p, forks[0])
-	mustRefuse(p, forks[1], grant.CodeMountFailed, "kinds.git.checkoutSize")
-	mustMount(second.RunningPod("other"), forks[1])
+	mustMount(p, copies[0])
+	mustRefuse(p, copies[1], grant.CodeMountFailed, "kinds.git.checkoutSize")
+	mustMount(second.RunningPod("other"), copies[1])
 }

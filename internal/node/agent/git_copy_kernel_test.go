@@ -76,13 +76,13 @@ func TestGitNoticesAChangeThatKeepsTheSizeAndTheModificationTime(t *testing.T) {
 	first, second := newCopyNodes(t, &gitserver.HTTPS{})
 	first.commit = first.repo.CommitFiles("main", map[string]string{"next": "new\n", "moved": "old\n", "copied": "old\n", "edited": "old\n"})
 	app := copyOf(first.repository("app"))
-	origin, fork := first.RunningPod("origin"), second.RunningPod("fork")
+	origin, copied := first.RunningPod("origin"), second.RunningPod("copied")
 	const edit = `edit() { time=$(stat -c %y $1); echo $2 >$1; touch -d "$time" $1; }; `
 	const commit = "; git add -A; git commit -qm change; git show HEAD:moved HEAD:copied HEAD:edited"
 
-	mustMount(origin, app)
+	mustMount(origin, newWorkspace(first.Node, app))
 	first.copyIn(origin).expect(edit+"git status -s; edit edited new; cp -p next copied; mv next moved"+commit, "new\nnew\nnew\n")
 	mustSnapshot(origin, "app", "changed@1")
-	mustMount(fork, forkOf(app, "changed@1"))
-	second.copyIn(fork).expect(edit+"git status -s; edit edited one; edit copied two; edit moved six"+commit, "six\ntwo\none\n")
+	mustMount(copied, fromSnapshot(app, "changed@1"))
+	second.copyIn(copied).expect(edit+"git status -s; edit edited one; edit copied two; edit moved six"+commit, "six\ntwo\none\n")
 }

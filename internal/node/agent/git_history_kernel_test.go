@@ -92,23 +92,23 @@ func TestACopyIsOnItsBranchWhichOtherCopiesOfTheCheckoutDoNotSee(t *testing.T) {
 	app.expect(status+"; git rev-parse HEAD", "## main...origin/main\n"+n.commit+"\n")
 }
 
-func TestAForkOnAnotherNodeHasItsOriginsRefsAndObjectsAfterTheServerHasChanged(t *testing.T) {
+func TestASnapshotOnAnotherNodeHasItsOriginsRefsAndObjectsAfterTheServerHasChanged(t *testing.T) {
 	t.Parallel()
 	first, second := newCopyNodes(t, &gitserver.HTTPS{})
 	first.addHistory()
-	origin, fork := first.RunningPod("origin"), second.RunningPod("fork")
+	origin, copied := first.RunningPod("origin"), second.RunningPod("copied")
 	scripts := []string{
 		":", "git pack-refs --all", "git gc -q --prune=now", "git repack -adq", "rm .git/objects/pack/*.keep; git gc -q --prune=now",
 		"git fetch -q; git merge -q origin/main; git tag -d v0", "git multi-pack-index write; git commit-graph write --reachable",
 	}
-	var origins, forks []grant.Mount
+	var origins, copies []grant.Mount
 	for i := range len(scripts) + 1 {
 		m := copyOf(first.repository(fmt.Sprint("app", i)))
-		forks = append(forks, forkOf(m, fmt.Sprint("app@", i)))
+		copies = append(copies, fromSnapshot(m, fmt.Sprint("app@", i)))
 		if m.Branch = "main"; i == len(scripts) {
 			m.Depth = 2
 		}
-		origins = append(origins, m)
+		origins = append(origins, newWorkspace(first.Node, m))
 	}
 	const describe = "git fsck --no-dangling 2>&1; git status -sb; git show-ref -d; git log --all --stat; git describe"
 	mustMount(origin, origins...)
@@ -116,7 +116,7 @@ func TestAForkOnAnotherNodeHasItsOriginsRefsAndObjectsAfterTheServerHasChanged(t
 	for i, script := range append(scripts, ":") {
 		dir := first.workTree(origin.VolumePath() + "/" + origins[i].Target)
 		want = append(want, dir.run("{ echo work >work; git add work; git commit -qm work; "+script+"; } >&2; "+describe))
-		mustSnapshot(origin, origins[i].Target, forks[i].Snapshot)
+		mustSnapshot(origin, origins[i].Target, copies[i].Snapshot)
 	}
 
 	first.repo.Git("tag", "-d", "v0", "signed/v0", "v2")
@@ -125,15 +125,16 @@ func TestAForkOnAnotherNodeHasItsOriginsRefsAndObjectsAfterTheServerHasChanged(t
 	first.repo.CommitFiles("main", map[string]string{"README.md": "forced\n"}, first.commit)
 	first.repo.Git("-c", "pack.compression=0", "repack", "-adF") // so that the next pack has another name
 	first.repo.Git("config", "pack.compression", "0")
-	mustMount(fork, forks...)
-	for i, m := range forks {
-		second.workTree(fork.VolumePath()+"/"+m.Target).expect(describe, want[i])
+	mustMount(copied, copies...)
+	for i, m := range copies {
+		second.workTree(copied.VolumePath()+"/"+m.Target).expect(describe, want[i])
 	}
 
 	// git does not fetch an object that it can see, and only the second node's checkout has the new tags.
-	fetched := second.workTree(fork.VolumePath() + "/app0").run("git fetch -q origin tag v3; " + describe)
-	mustSnapshot(fork, "app0", "fetched@99")
-	mustMount(origin, forkOf(copyOf(first.repository("app")), "fetched@99"))
+	mustMount(copied, newWorkspace(second.Node, copies[0]))
+	fetched := second.workTree(copied.VolumePath() + "/app0").run("git fetch -q origin tag v3; " + describe)
+	mustSnapshot(copied, "app0", "fetched@99")
+	mustMount(origin, fromSnapshot(copyOf(first.repository("app")), "fetched@99"))
 	first.copyIn(origin).expect(describe, fetched)
 }
 

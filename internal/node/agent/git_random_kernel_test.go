@@ -90,6 +90,7 @@ func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
 	commitRandomFiles(first, r)
 	app, start := copyOf(first.repository("app")), time.Now().Add(-time.Minute)
 	p := first.RunningPod("origin")
+	app = workspaceOf(first.Node, app)
 	mustMount(p, app)
 	copied, cloned, last := first.copyIn(p), first.workTree(publicDir(t)), time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 	cloned.run("git clone -q " + app.Source + " .; git checkout -q --detach")
@@ -97,12 +98,12 @@ func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
 	var history []string
 	for step := range steps {
 		if step > 0 && step%30 == 0 {
-			ref := fmt.Sprint("step@", step)
-			mustSnapshot(p, "app", ref)
+			mustSave(p, "app")
+			app = forkFrom(first.Node, app, fmt.Sprint("step@", step))
 			mustMount(p)
 			first, second = second, first
 			p = first.RunningPod(fmt.Sprint("fork", step))
-			mustMount(p, forkOf(app, ref))
+			mustMount(p, app)
 			copied, history = first.copyIn(p), append(history, "# fork")
 		}
 		copied.backdate(start, &last)

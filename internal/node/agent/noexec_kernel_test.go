@@ -32,13 +32,14 @@ func TestOnlyTheGrantDecidesWhetherFilesOnTheNodesDiskAreExecutable(t *testing.T
 	writable, forbidden, empty := n.repository("copy"), n.repository("forbidden"), scratch("empty")
 	writable.Mode, writable.Size = grant.CopyOnWrite, grant.MinSize
 	forbidden.AllowExec, empty.AllowExec = false, true
-	mustMount(p, empty)
+	parent := newWorkspace(n.Node, empty)
+	mustMount(p, parent)
 	must(t, p.Ctr.WriteFile(in+"empty/run.sh", []byte("#!/bin/sh\n"), 0o755))
 	mustSnapshot(p, "empty", "script@1")
-	fork := forkOf(empty, "script@1")
-	fork.Target = "fork"
-	mustMount(p, n.repository("read-only"), writable, forbidden, empty, fork)
-	for _, target := range []string{"read-only", "copy", "empty", "fork"} {
+	ofSnapshot, fork := fromSnapshot(empty, "script@1"), forkFrom(n.Node, parent, "fork@f1")
+	ofSnapshot.Target, fork.Target = "snapshot", "fork"
+	mustMount(p, n.repository("read-only"), writable, forbidden, parent, ofSnapshot, fork)
+	for _, target := range []string{"read-only", "copy", "empty", "snapshot", "fork"} {
 		if err := mayExecute(p, target+"/run.sh"); err != nil {
 			t.Errorf("%s is not executable: %v", target, err)
 		}

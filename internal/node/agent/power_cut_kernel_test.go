@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,7 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -142,7 +140,7 @@ func cutWhileWriting(t *testing.T, p *agenttest.Pod, targets []string, count int
 }
 
 //soak:also saves
-func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
+func TestAPowerCutLosesNoSyncedWriteAndNoLowerLayer(t *testing.T) {
 	t.Parallel()
 	var down atomic.Bool
 	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(*http.Request) {
@@ -156,48 +154,35 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 	cut := func() { root.cutPower(); claim.cutPower() }
 	p, app := enableCopyOnWrite(n.Node).RunningPod("pod"), copyOf(n.repository("app"))
 	app.Size = 64 * mebibyte
-	mustMount(p, app)
+	parent := workspaceOf(n.Node, app)
+	mustMount(p, parent)
 	write(p, "app/deps", "installed")
 	mustSnapshot(p, "app", "deps@deleted")
-	fork := forkOf(app, "deps@deleted")
-	fork.Target = "fork"
-	mustMount(p, app, fork)
+	copied, fork := fromSnapshot(app, "deps@deleted"), forkFrom(n.Node, parent, "fork@f1")
+	copied.Target, fork.Target = "copied", "fork"
+	mustKeepOnly(p, app, copied, fork)
 	must(t, os.RemoveAll(storeDir(n.Node, "deps@deleted")))
 	down.Store(true)
 
 	rounds := soak.Size(3, 40)
 	var synced []string
-	for round := range rounds {
-		ref, earlier := fmt.Sprint("cut@", round), slices.Clone(synced)
-		prepareSnapshot(n.Node, ref)
-		runProgram(t, "sync", "--file-system", n.SharedVolume)
-		requests := grant.SnapshotRequests{ref: {Target: "app", Copy: mountedCopy(p, "app").ID}}
-		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
+	for range rounds {
+		p.RequestSave(mountedCopy(p, "fork").ID)
 		p.Reconcile()
-		synced = append(synced, cutWhileWriting(t, p, []string{"app", "fork"}, 2+rand.IntN(60), cut)...)
+		synced = append(synced, cutWhileWriting(t, p, []string{"app", "copied", "fork"}, 2+rand.IntN(60), cut)...)
 		rebootDisks(t, p, root, claim)
-		left, _ := filepath.Glob(storeDir(n.Node, ref) + "/*/*")
-		t.Logf("after %d writes, the power cut has left %v", len(synced), left)
 		startAgain(p)
 		for _, path := range synced {
 			mustRead(p, path, contentOf(path))
 		}
 		mustRead(p, "app/README.md", "read me\n")
-		mustRead(p, "fork/README.md", "read me\n")
-		mustRead(p, "fork/deps", "installed")
-
-		// A fork verifies the digest. A snapshot that was reported must survive the next power cut.
-		mustSnapshot(p, "app", ref)
-		check := forkOf(copyOf(n.repository("check")), ref)
-		mustMount(p, app, fork, check)
-		for _, path := range earlier {
-			if name, ok := strings.CutPrefix(path, "app/"); ok {
-				mustRead(p, "check/"+name, contentOf(path))
-			}
+		for _, target := range []string{"copied", "fork"} {
+			mustRead(p, target+"/README.md", "read me\n")
+			mustRead(p, target+"/deps", "installed")
 		}
-		mustKeepOnly(p, app, fork)
 	}
 	mustKeepOnly(p)
+	awaitNoCopiesOf(p)
 	mustHaveNoCopies(t, n.Node)
 }
 
@@ -207,17 +192,18 @@ func TestAPowerCutUndoesNeitherADiscardNorAReportedSnapshot(t *testing.T) {
 	n.StopAgent()
 	root, claim := mountExt4(t, n.Root, "128M"), mountExt4(t, n.SharedVolume, "32M")
 	p := enableCopyOnWrite(n).RunningPod("pod")
-	mustMount(p, scratch("s"))
+	mustMount(p, scratch("s"), workspaceOf(n, scratch("w")))
 	must(t, writeSynced(filepath.Join(p.VolumePath(), "s/file"), "discarded"))
-	mustSnapshot(p, "s", "a@1")
+	write(p, "w/file", "stored")
+	mustSnapshot(p, "w", "a@1")
 	mustKeepOnly(p)
 	root.cutPower()
 	claim.cutPower()
 	rebootDisks(t, p, root, claim)
-	p.Grant(scratch("s"), forkOf(scratch("fork"), "a@1"))
+	p.Grant(scratch("s"), fromSnapshot(scratch("copied"), "a@1"))
 	startAgain(p)
 	mustRead(p, "s/file", "")
-	mustRead(p, "fork/file", "discarded")
+	mustRead(p, "copied/file", "stored")
 }
 
 // takeAllSpace allocates every block that is free, those reserved for root included.

@@ -54,7 +54,7 @@ func TestAReservationServesItsPodAloneOnAFullDisk(t *testing.T) {
 	mustMount(p, scratch("s"))
 	wantReserved(p, 32)
 	write(p, "s/file", strings.Repeat("x", 6*mebibyte))
-	mustSnapshot(p, "s", "a@1")
+	storeSnapshot(n.Node, "a@1", map[string]string{"file": strings.Repeat("x", 6*mebibyte)})
 	wantReserved(p, 32)
 	mustKeepOnly(p)
 	wantReserved(p, 48)
@@ -68,8 +68,8 @@ func TestAReservationServesItsPodAloneOnAFullDisk(t *testing.T) {
 	wantReserved(p, 32)
 
 	mustKeepOnly(p)
-	mustMount(p, forkOf(scratch("fork"), "a@1"), copyOf(n.repository("app")))
-	if st := settle(p, forkOf(scratch("fork"), "a@1"), copyOf(n.repository("app")), scratch("beyond")); st.Failed["beyond"] != grant.CodeNoSpace {
+	mustMount(p, fromSnapshot(scratch("copied"), "a@1"), copyOf(n.repository("app")))
+	if st := settle(p, fromSnapshot(scratch("copied"), "a@1"), copyOf(n.repository("app")), scratch("beyond")); st.Failed["beyond"] != grant.CodeNoSpace {
 		t.Errorf("the bases took nothing of the reservation: %+v", st)
 	}
 	if free := freeBytes(n.Node); free < writesFloor-5*mebibyte {

@@ -20,7 +20,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -277,17 +276,12 @@ func TestARewindIsRefusedIfALoweredLimitWouldKeepTheMountAway(t *testing.T) {
 	mustFailToRewind(p, records.ReasonRewindFailed, "a Pod may have 1")
 }
 
-func TestARewindWaitsForASnapshotAndSurvivesAResize(t *testing.T) {
+func TestARewindSurvivesAResize(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
 	target := prepareRewind(p)
-	prepareSnapshot(n, "before@1")
-	requests := grant.SnapshotRequests{"before@1": {Target: "w", Copy: mountedCopy(p, "w").ID}}
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	rewind := mustRewind(p, target)
-	mustMount(p, workspaceOf(n, scratch("w")), forkOf(scratch("fork"), "before@1"))
-	mustRead(p, "fork/file", "present")
 
 	// The edit of the entry cancels the job that rewinds, or precedes it.
 	requestRewind(p, rewind.Previous.Number)

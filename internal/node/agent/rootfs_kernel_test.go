@@ -108,24 +108,24 @@ func TestOnlyARootGetsAnInitLayer(t *testing.T) {
 	mustRead(p, "tools/etc/hosts", "etc/hosts")
 }
 
-func TestAForkOfAnImageGivesRootsFilesToNoOtherUser(t *testing.T) {
+func TestASnapshotOfAnImageGivesRootsFilesToNoOtherUser(t *testing.T) {
 	t.Parallel()
 	n := newHolderNode(t)
-	origin, fork := n.RunningPod("origin"), n.RunningPod("fork")
+	origin, copied := n.RunningPod("origin"), n.RunningPod("copied")
 	n.API.Update(origin.UID, func(api *plan.Pod) { api.SecurityContext.RunAsUser = new(int64(0)) })
 	root := holdSystem(t, origin)
-	mustMount(origin, root)
+	mustMount(origin, newWorkspace(n, root))
 	must(t, origin.Ctr.WriteFile(in+"rootfs/etc/sudoers", nil, 0o440))
 	mustSnapshot(origin, rootfs.Target, "installed@1")
 
-	forUser := forkOf(root, "installed@1")
+	forUser := fromSnapshot(root, "installed@1")
 	forUser.Owner = ""
-	mustMount(fork, forUser)
-	wantOwners(fork, "rootfs", "1000:100", "rootfs/etc", "0:42", "rootfs/etc/sudoers", "0:0")
-	write(fork, "rootfs/workspace/file", "the user's")
-	mustSnapshot(fork, rootfs.Target, "worked@2")
+	mustMount(copied, newWorkspace(n, forUser))
+	wantOwners(copied, "rootfs", "1000:100", "rootfs/etc", "0:42", "rootfs/etc/sudoers", "0:0")
+	write(copied, "rootfs/workspace/file", "the user's")
+	mustSnapshot(copied, rootfs.Target, "worked@2")
 
-	mustMount(origin, forkOf(root, "worked@2"))
+	mustMount(origin, fromSnapshot(root, "worked@2"))
 	wantOwners(origin, "rootfs", "0:0", "rootfs/etc/sudoers", "0:0", "rootfs/workspace/file", "1000:100")
 }
 

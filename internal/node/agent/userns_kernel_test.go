@@ -173,13 +173,13 @@ func wantOwnIDs(t *testing.T, snapshot layer.Tree) {
 	})))
 }
 
-func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) {
+func TestASnapshotIsCopiedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	enableCopyOnWrite(n.Node)
 	app := copyOf(n.repository("app"))
 	origin, plain, last := n.RunningPodInUserNamespace("origin", highRange), n.RunningPod("plain"), n.RunningPodInUserNamespace("last", lowRange)
-	mustMount(origin, app, n.repository("ro"))
+	mustMount(origin, newWorkspace(n.Node, app), n.repository("ro"))
 	wantOwners(origin, "app", "1000:100", "app/.git/hooks", "1000:100", "ro/README.md", "1000:100")
 	write(origin, "app/README.md", "changed")
 	write(origin, "app/private", "private")
@@ -190,7 +190,7 @@ func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) 
 	wantOwnIDs(t, openStored(origin.N, "first@1").Changes)
 
 	for i, p := range []*agenttest.Pod{plain, last} {
-		mustMount(p, forkOf(app, []string{"first@1", "next@2"}[i]))
+		mustMount(p, newWorkspace(n.Node, fromSnapshot(app, []string{"first@1", "next@2"}[i])))
 		wantOwners(p, "app", "1000:100", "app/README.md", "1000:100", "app/root", "0:0")
 		mustRead(p, "app/run.sh", "")
 		write(p, "app/private", "copied up")
@@ -201,10 +201,12 @@ func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) 
 		mustSnapshot(p, "app", next)
 		wantOwnIDs(t, openStored(p.N, next).Changes)
 	}
+	mustKeepOnly(last, fromSnapshot(app, "next@3"))
 	reset(last, "app")
 	write(last, "app/README.md", "after a reset")
 	for _, p := range []*agenttest.Pod{origin, plain, last} {
 		mustKeepOnly(p)
+		awaitNoCopiesOf(p)
 	}
 	mustHaveNoCopies(t, n.Node)
 }

@@ -276,9 +276,8 @@ func TestFullVolumeKeepsTheHistoryAndAPurgeLetsTheSaveSucceed(t *testing.T) {
 	n := newCopyNode(t)
 	mountStore(t, n, 7*mebibyte)
 	p := n.RunningPod("pod")
-	mustMount(p, workspaceOf(n, scratch("w")), scratch("other"))
-	write(p, "other/file", string(randomBytes(2*mebibyte)))
-	mustSnapshot(p, "other", "other@1")
+	mustMount(p, workspaceOf(n, scratch("w")))
+	storeSnapshot(n, "other@1", map[string]string{"file": string(randomBytes(2 * mebibyte))})
 	for range 2 {
 		write(p, "w/file", string(randomBytes(2*mebibyte)))
 		mustSave(p, "w")

@@ -132,11 +132,9 @@ func TestATakeoverContinuesWithEveryIntactFileAndDeletesNothing(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
-	write(p, "s/victim", "an older version, which must not appear instead")
-	mustSnapshot(p, "s", "base@1")
+	storeSnapshot(n, "base@1", map[string]string{"victim": "an older version, which must not appear instead"})
 	m := workspaceOn(n, scratch("w"), "base@1")
-	mustKeepOnly(p, m)
+	mustMount(p, m)
 	files := saveFiles(p, "victim", "second", "third")
 	suspend(p)
 	n.Restart() // without the kept image

@@ -260,7 +260,7 @@ func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 	t.Parallel()
 	first, second := newCopyNodes(t, &gitserver.HTTPS{})
 	a, b := first.RunningPod("a"), second.RunningPod("b")
-	mustMount(a, copyOf(first.repository("app")))
+	mustMount(a, newWorkspace(first.Node, copyOf(first.repository("app"))))
 	write(a, "app/deps", "installed")
 	mustSnapshot(a, "app", "base@1")
 	m := workspaceOn(first.Node, copyOf(first.repository("app")), "base@1")

@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -38,8 +39,21 @@ func workspaceOf(n *agenttest.Node, m grant.Mount) grant.Mount {
 
 // workspaceOn is workspaceOf for a workspace whose base is the snapshot "NAME@ID".
 func workspaceOn(n *agenttest.Node, m grant.Mount, snapshot string) grant.Mount {
-	m = workspaceOf(n, m)
-	_, err := checkpoints.LinkBases(n.T.Context(), inStore(n, workspaceRef).Series(), inStore(n, snapshot).Series(), storedHead(n, snapshot))
+	return linkSnapshot(n, workspaceOf(n, m), snapshot)
+}
+
+// newWorkspace creates another workspace at each call, and returns its entry. m may name a snapshot as "NAME@ID".
+func newWorkspace(n *agenttest.Node, m grant.Mount) grant.Mount {
+	m.Workspace = "other@" + strings.ToLower(rand.Text())
+	must(n.T, inStore(n, m.Workspace).Create(n.T.Context(), records.KindWorkspace))
+	if m.Snapshot == "" {
+		return m
+	}
+	return linkSnapshot(n, m, m.Snapshot)
+}
+
+func linkSnapshot(n *agenttest.Node, m grant.Mount, snapshot string) grant.Mount {
+	_, err := checkpoints.LinkBases(n.T.Context(), inStore(n, m.Workspace).Series(), inStore(n, snapshot).Series(), storedHead(n, snapshot))
 	must(n.T, err)
 	m.Snapshot = withDigest(n, snapshot)
 	return m
@@ -92,7 +106,7 @@ func saveNow(p *agenttest.Pod, target string) grant.SaveResult {
 
 func mustSave(p *agenttest.Pod, target string) records.Record {
 	p.N.T.Helper()
-	result, head := saveNow(p, target), headOf(p.N)
+	result, head := saveNow(p, target), storedHead(p.N, mountedCopy(p, target).Workspace)
 	if digest := result.Checkpoint.Digest; digest == "" || digest != head.Newest().Root.String() {
 		p.N.T.Fatalf("the result is %+v, and the head %+v", result, head)
 	}
@@ -445,33 +459,25 @@ func TestARevokedWorkspaceIsNotReleasedWhileItCanBeWritten(t *testing.T) {
 	mustRead(next, "w/held", string(held))
 }
 
-func TestAWorkspaceOfASnapshotOutlivesItAndHasSnapshotsUntilItsPodHasEnded(t *testing.T) {
+func TestAWorkspaceOfASnapshotAndItsOwnSnapshotsOutliveIt(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	origin, p := n.RunningPod("origin"), n.RunningPod("pod")
-	mustMount(origin, scratch("s"))
-	write(origin, "s/kept", "base")
-	write(origin, "s/deleted", "base")
-	mustSnapshot(origin, "s", "base@1")
+	p := n.RunningPod("pod")
+	storeSnapshot(n, "base@1", map[string]string{"kept": "base", "deleted": "base"})
 	m := workspaceOn(n, scratch("w"), "base@1")
 	must(t, os.RemoveAll(storeDir(n, "base@1")))
-	mustMount(p, m, scratch("plain"))
+	mustMount(p, m)
 	write(p, "w/new", "work")
-	write(p, "plain/new", "plain")
 	must(t, p.Ctr.Remove(in+"w/deleted"))
 
-	requests := grant.SnapshotRequests{"w@2": {Target: "w", Copy: mountedCopy(p, "w").ID}, "plain@3": {Target: "plain", Copy: mountedCopy(p, "plain").ID}}
-	prepareSnapshot(n, "w@2")
-	prepareSnapshot(n, "plain@3")
+	mustSnapshot(p, "w", "w@2")
 	must(t, p.Ctr.Stop())
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	terminate(n, p)
 	awaitForgotten(p)
 
 	next := copyNodeBeside(t, n).RunningPod("next")
-	mustMount(next, m, forkOf(scratch("fork"), "w@2"), forkOf(scratch("plain"), "plain@3"))
-	mustRead(next, "plain/new", "plain")
-	for _, target := range []string{"w", "fork"} {
+	mustMount(next, m, fromSnapshot(scratch("copied"), "w@2"))
+	for _, target := range []string{"w", "copied"} {
 		if names, err := next.Ctr.ReadDir(in + target); !slices.Equal(slices.Sorted(slices.Values(names)), []string{"kept", "new"}) {
 			t.Errorf("%s has %v, %v", target, names, err)
 		}

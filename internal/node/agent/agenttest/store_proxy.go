@@ -17,13 +17,29 @@ import (
 // no faults yet. The files stay on the shared volume, where the test can read them.
 func (n *Node) UseStoreProxy(seed uint64) *storagetest.Network {
 	n.T.Helper()
+	network := storagetest.NewNetwork(n.store(), seed, storagetest.Conditions{})
+	n.serveStore(network)
+	return network
+}
+
+// InterceptStore passes the agents' calls of the store through hook, from the next Restart on.
+func (n *Node) InterceptStore(hook storagetest.Hook) {
+	n.T.Helper()
+	n.serveStore(storagetest.Intercept(n.store(), hook))
+}
+
+func (n *Node) store() storage.Storage {
+	return storage.Local(filepath.Join(n.SharedVolume, storedir.Root))
+}
+
+func (n *Node) serveStore(store storage.Storage) {
+	n.T.Helper()
 	n.StoreSocket = filepath.Join(n.T.TempDir(), "s")
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Net: "unix", Name: n.StoreSocket})
 	if err != nil {
 		n.T.Fatal(err)
 	}
-	network := storagetest.NewNetwork(storage.Local(filepath.Join(n.SharedVolume, storedir.Root)), seed, storagetest.Conditions{})
-	server := &proxy.Server{Storage: network, Observe: func(proxy.Call) {}, Log: slog.New(slog.DiscardHandler)}
+	server := &proxy.Server{Storage: store, Observe: func(proxy.Call) {}, Log: slog.New(slog.DiscardHandler)}
 	ctx, stop := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	serving.Go(func() { server.Serve(ctx, listener) })
@@ -32,5 +48,4 @@ func (n *Node) UseStoreProxy(seed uint64) *storagetest.Network {
 		stop()
 		serving.Wait()
 	})
-	return network
 }

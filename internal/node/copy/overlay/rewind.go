@@ -9,14 +9,11 @@ import (
 )
 
 // This file gives the copy of a workspace other content. The copy keeps its ID and its lower layers. The caller holds its
-// lock, has made it read-only and has saved it. After an error, its content is undefined until Replace succeeds. After a
-// success, the content is synced, and Remount mounts it.
+// lock, has made it read-only, has saved it, and lets no other save run. After an error, its content is undefined until
+// Replace succeeds. After a success, the content is synced, and Remount mounts it.
 
 // Update changes the upper directory in place. content.Write gets it as it is, without the lower layers.
 func (c *Copy) Update(ctx context.Context, content Content) error {
-	if err := c.awaitReaders(ctx); err != nil {
-		return err
-	}
 	// Overlayfs caches its layers, so they must not change beneath a mount that is used again.
 	if err := c.unmount(ctx, mergedDir); err != nil {
 		return err
@@ -29,9 +26,6 @@ func (c *Copy) Update(ctx context.Context, content Content) error {
 
 // Replace restores content into a new image. That takes the space of the old one, so the node needs no room for both.
 func (c *Copy) Replace(ctx context.Context, content Content) error {
-	if err := c.awaitReaders(ctx); err != nil {
-		return err
-	}
 	if err := c.shutDownDisk(); err != nil {
 		return err
 	}
@@ -50,15 +44,6 @@ func (c *Copy) Replace(ctx context.Context, content Content) error {
 		return err
 	}
 	return c.indexAndSync(ctx, content)
-}
-
-// awaitReaders waits for the saves that are reading the copy, so that none stores a mixture of two states.
-func (c *Copy) awaitReaders(ctx context.Context) error {
-	if err := c.readers.Acquire(ctx, allReaders); err != nil {
-		return err
-	}
-	c.readers.Release(allReaders)
-	return nil
 }
 
 // fillEmptyImage writes content into the mounted image, and leaves the room that mounting the overlay needs.

@@ -15,11 +15,11 @@ func TestASnapshotPutsNoSetUIDProgramOnTheNode(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
+	mustMount(p, newWorkspace(n, scratch("s")))
 	write(p, "s/program", "code")
 	must(t, os.Chmod(pathIn(p, "s/program"), 0o755|fs.ModeSetuid|fs.ModeSetgid))
 	mustSnapshot(p, "s", "a@1")
-	mustKeepOnly(p, forkOf(scratch("fork"), "a@1"))
+	mustKeepOnly(p, fromSnapshot(scratch("copied"), "a@1"))
 
 	var modes []fs.FileMode
 	must(t, filepath.Walk(unpackedSnapshots(n)[0], func(_ string, info fs.FileInfo, err error) error {
@@ -38,15 +38,14 @@ func TestASnapshotIsNotUnpackedIntoTheMarginAboveKubeletsThreshold(t *testing.T)
 	t.Parallel()
 	n := newSmallNode(t)
 	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
+	files := map[string]string{}
 	for i := range 800 {
-		must(t, os.WriteFile(pathIn(p, fmt.Sprint("s/", i)), []byte("x"), 0o644))
+		files[fmt.Sprint(i)] = "x"
 	}
-	mustSnapshot(p, "s", "a@1")
-	mustKeepOnly(p)
+	storeSnapshot(n.Node, "a@1", files)
 
 	leaveFree(n.Node, admissionFloor+2*mebibyte)
-	mustRefuse(p, forkOf(scratch("fork"), "a@1"), grant.CodeNoSpace, "no room for")
+	mustRefuse(p, fromSnapshot(scratch("copied"), "a@1"), grant.CodeNoSpace, "no room for")
 	if unpacked, free := unpackedSnapshots(n.Node), freeBytes(n.Node); len(unpacked) > 0 || free < admissionFloor {
 		t.Errorf("the node has unpacked %v, and %d MiB are free", unpacked, free/mebibyte)
 	}

@@ -28,26 +28,26 @@ func diskOfDirectories(t *testing.T, root string) (bytes int64) {
 }
 
 //soak:also saves
-func TestASnapshotReportsAllThatItsForksTakeOnTheNode(t *testing.T) {
+func TestASnapshotReportsAllThatItsCopiesTakeOnTheNode(t *testing.T) {
 	t.Parallel()
 	rounds, directories := soak.Size(3, 7), soak.Size(1000, 8000)
 	n := newCopyNode(t)
 	p, entry := n.RunningPod("pod"), scratch("s")
 	entry.Size = soak.Size[int64](grant.MinSize, 48*mebibyte)
-	mustMount(p, entry)
+	mustMount(p, newWorkspace(n, entry))
 	for round := range rounds {
 		for i := range directories {
 			must(t, os.Mkdir(pathIn(p, fmt.Sprint("s/", round, "-", i)), 0o755))
 		}
 		ref := fmt.Sprint("round@", round)
-		status := requestSnapshot(p, "s", ref)
-		mustKeepOnly(p, forkOf(entry, withDigest(n, ref)))
-		unpacked, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "snapshots/ready", status.Digest[len("sha256:"):]+".*"))
+		stored := mustSnapshot(p, "s", ref).Newest()
+		mustKeepOnly(p, newWorkspace(n, fromSnapshot(entry, ref)))
+		unpacked, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "snapshots/ready", stored.Root.String()[len("sha256:"):]+".*"))
 		if len(unpacked) != 1 {
-			t.Fatalf("the node has unpacked %v for %+v", unpacked, status)
+			t.Fatalf("the node has unpacked %v for %+v", unpacked, stored)
 		}
-		if used := diskOfDirectories(t, unpacked[0]+"/tree"); used > status.DiskBytes {
-			t.Fatalf("after %d rounds, a fork takes %d bytes, and the status is %+v", round+1, used, status)
+		if used := diskOfDirectories(t, unpacked[0]+"/tree"); used > stored.DiskBytes {
+			t.Fatalf("after %d rounds, a copy takes %d bytes, and the snapshot is %+v", round+1, used, stored)
 		}
 	}
 }
@@ -56,30 +56,26 @@ func TestASnapshotThatTakesMoreThanItsRecordSaysIsNotUnpacked(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
-	write(p, "s/file", "content")
-	mustSnapshot(p, "s", "a@1")
+	storeSnapshot(n, "a@1", map[string]string{"file": "content"})
 	changeRecord(n, "a@1", func(head *records.Record) { head.Checkpoints[0].DiskBytes-- })
-	mustRefuse(p, forkOf(scratch("s"), "a@1"), grant.CodeSnapshotRefused, "damaged")
+	mustRefuse(p, fromSnapshot(scratch("s"), "a@1"), grant.CodeSnapshotRefused, "damaged")
 }
 
-func TestARetainedSnapshotGivesNoNewForkAndKeepsItsOwn(t *testing.T) {
+func TestARetainedSnapshotGivesNoNewCopyAndKeepsItsOwn(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	p, fork := n.RunningPod("pod"), forkOf(scratch("s"), "a@1")
-	mustMount(p, scratch("s"))
-	write(p, "s/file", "content")
-	mustSnapshot(p, "s", "a@1")
-	mustMount(p, fork)
-	mustRefuse(n.RunningPod("renamed"), forkOf(scratch("s"), "b@1"), grant.CodeSnapshotRefused, "no snapshot b")
+	p, copied := n.RunningPod("pod"), fromSnapshot(scratch("s"), "a@1")
+	storeSnapshot(n, "a@1", map[string]string{"file": "content"})
+	mustMount(p, copied)
+	mustRefuse(n.RunningPod("renamed"), fromSnapshot(scratch("s"), "b@1"), grant.CodeSnapshotRefused, "no snapshot b")
 	must(t, inStore(n, "a@1").Retain(t.Context()))
-	mustRefuse(n.RunningPod("late"), fork, grant.CodeSnapshotRefused, "has been deleted")
+	mustRefuse(n.RunningPod("late"), copied, grant.CodeSnapshotRefused, "has been deleted")
 	mustMount(p)
-	mustMount(p, fork)
+	mustMount(p, copied)
 	mustRead(p, "s/file", "content")
 }
 
-func TestTheTemporaryFilesOfASaveOrASnapshotTakeAtMostTheSizeAgain(t *testing.T) {
+func TestTheTemporaryFilesOfASaveTakeAtMostTheSizeAgain(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
@@ -89,7 +85,6 @@ func TestTheTemporaryFilesOfASaveOrASnapshotTakeAtMostTheSizeAgain(t *testing.T)
 	// These take 48 MB, if each name repeats the target.
 	replaceContent(t, filepath.Join(p.VolumePath(), "w/files"), 3, waysToInflateASave()["hard links to long symlinks"])
 	mustSave(p, "w")
-	mustSnapshot(p, "w", "links@1")
 	write(p, "w/file", "final")
 	suspend(p)
 	if grown := peak() - before; grown > m.Size {
