@@ -119,7 +119,7 @@ func (c *Crowd) createObjects() {
 	unlimited.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}}}
 	limited := unlimited.DeepCopy()
 	unlimited.Name, limited.Name = c.Unlimited("").Policy, c.Limited("").Policy
-	limited.Spec.Limits = &v1alpha1.Totals{Stored: resource.NewQuantity(WithinLimit*grant.StoreFactor*workspaceSize, resource.BinarySI)}
+	limited.Spec.Limits = &v1alpha1.Totals{Stored: resource.NewQuantity(WithinLimit*(grant.StoreFactor+grant.DefaultHistoryFactor)*workspaceSize, resource.BinarySI)}
 	named := metav1.ObjectMeta{Name: c.Namespace}
 	ready := corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}}
 	for _, o := range []client.Object{unlimited, limited, &corev1.Namespace{ObjectMeta: named}, &corev1.Node{ObjectMeta: named, Status: ready}} {

@@ -18,12 +18,12 @@ func onFirstURL(s *v1alpha1.WorkspaceSpec) {
 	s.Git = &v1alpha1.GitSource{URL: firstURL, Commit: strings.Repeat("a", 40)}
 }
 
-// useGitPolicy gives the fixture's user a policy that allows one URL, and 100Mi in the store.
+// useGitPolicy gives the fixture's user a policy that allows one URL, and 164Mi in the store.
 func (f *workspaces) useGitPolicy() *v1alpha1.MountPolicy {
 	f.Helper()
 	p := &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: f.node.Name}, Spec: v1alpha1.MountPolicySpec{
 		Allow:  []v1alpha1.Rule{{Git: &v1alpha1.GitRule{URL: firstURL}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{}}},
-		Limits: &v1alpha1.Totals{Stored: new(resource.MustParse("100Mi"))},
+		Limits: &v1alpha1.Totals{Stored: new(resource.MustParse("164Mi"))},
 	}}
 	f.must(f.api.Create(f.Context(), p))
 	f.user.Policy = p.Name
@@ -50,7 +50,7 @@ func (f *workspaces) storeGit(w *v1alpha1.Workspace) int64 {
 
 func (f *workspaces) expectBaseCharge(w *v1alpha1.Workspace, want int64) {
 	f.Helper()
-	if f.sync(w); w.StoredBytes() != grant.StoreFactor*w.Status.Size.Value()+want {
+	if f.sync(w); w.StoredBytes() != (grant.StoreFactor+grant.DefaultHistoryFactor)*w.Status.Size.Value()+want {
 		f.Fatalf("the status is %+v, want %d bytes for the base", w.Status, want)
 	}
 }
@@ -58,17 +58,17 @@ func (f *workspaces) expectBaseCharge(w *v1alpha1.Workspace, want int64) {
 func gitBaseIsCharged(f *workspaces) {
 	f.useGitPolicy()
 	tooLarge := f.createWorkspace("32Mi", onFirstURL)
-	f.expectCondition(tooLarge, ready, v1alpha1.ReasonLimitExceeded, "needs 136Mi besides, including 40Mi until its Git base is stored")
+	f.expectCondition(tooLarge, ready, v1alpha1.ReasonLimitExceeded, "needs 264Mi besides, including 40Mi until its Git base is stored")
 
 	w, second := f.createWorkspace("16Mi", onFirstURL), f.createWorkspace("16Mi", onFirstURL)
 	f.expectBaseCharge(w, checkoutSize)
 	f.open(w, "a")
 	f.expectCondition(w, saved, v1alpha1.ReasonInProgress, "")
-	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "uses 88Mi")
+	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "uses 152Mi")
 
 	// The writer can store the base although the object is gone.
 	f.retain(w)
-	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "uses 88Mi")
+	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "uses 152Mi")
 	w = f.recreate(w)
 	f.expectBaseCharge(w, checkoutSize)
 

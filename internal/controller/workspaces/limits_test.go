@@ -56,7 +56,7 @@ func storedBytesAreLimited(f *workspaces) {
 // chargesFollowTheStore changes a few workspaces at random under one running controller, with failures of the store and
 // of the API server. After each change, the usage that a refusal names must be that of the directories in the store.
 func chargesFollowTheStore(f *workspaces) {
-	f.limit("239Mi")
+	f.limit("559Mi")
 	f.events.Events = nil // the test reads none
 	f.restart()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -84,7 +84,7 @@ func chargesFollowTheStore(f *workspaces) {
 		f.reconcileWithFailure(all[i], random.IntN(2) == 0)
 		f.sync(all[i])
 		stored := f.storedBytes()
-		if stored > 239<<20 {
+		if stored > 559<<20 {
 			f.Fatalf("after the step %d, the user stores %d bytes", step, stored)
 		}
 		f.expectCondition(tooLarge, ready, v1alpha1.ReasonLimitExceeded, "uses "+grant.FormatSize(stored)+" of")
@@ -123,7 +123,7 @@ func (f *workspaces) storedBytes() (total int64) {
 
 // A tenant can make the write of the status fail, and an adoption would later get the recorded size without a check.
 func recordedGrowthStaysCharged(f *workspaces) {
-	f.limit("300Mi")
+	f.limit("700Mi")
 	f.restart()
 	w := f.filled("16Mi")
 	other := f.createWorkspace("80Mi")
@@ -134,11 +134,11 @@ func recordedGrowthStaysCharged(f *workspaces) {
 	f.hook = func(storagetest.Op, string, func() error) error { return os.ErrDeadlineExceeded }
 	f.reconcileWorkspace(w) // which knows only the size in the status
 	f.hook = performAll
-	f.expectCondition(other, ready, v1alpha1.ReasonLimitExceeded, "uses 240Mi")
+	f.expectCondition(other, ready, v1alpha1.ReasonLimitExceeded, "uses 560Mi")
 
 	f.sync(w)
 	f.restart()
-	f.expectCondition(other, ready, v1alpha1.ReasonLimitExceeded, "uses 240Mi")
+	f.expectCondition(other, ready, v1alpha1.ReasonLimitExceeded, "uses 560Mi")
 }
 
 func undeletablePackBlocksNothing(f *workspaces) {

@@ -322,14 +322,14 @@ func abandonSparesData(f *workspaces) {
 }
 
 func retainedDataIsCharged(f *workspaces) {
-	f.limit("200Mi")
+	f.limit("466Mi")
 	old := f.filled("60Mi")
 	f.retain(old)
 	second := f.createWorkspace("16Mi")
-	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "purge the 180Mi of retained data")
+	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "purge the 420Mi of retained data")
 	w := f.recreate(old)
 	f.expectAdopted(w, old)
-	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "uses 180Mi of")
+	f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "uses 420Mi of")
 	f.resize(w, "66Mi")
 	f.expectCondition(w, ready, available, "")
 

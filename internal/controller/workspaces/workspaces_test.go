@@ -301,12 +301,12 @@ func deletionWaits(f *workspaces) {
 }
 
 func sizeIsCharged(f *workspaces) {
-	f.limit("300Mi")
+	f.limit("700Mi")
 	image := f.createWorkspace("16Mi", func(s *v1alpha1.WorkspaceSpec) { s.Image = &v1alpha1.ImageSource{Reference: "a"} })
 	f.expectCondition(image, ready, v1alpha1.ReasonPolicyDenied, "the image source")
 	first, second := f.createWorkspace("60Mi"), f.createWorkspace("")
 	f.expectCondition(first, ready, available, "")
-	if f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "needs 240Mi"); second.Prepared() || f.hasDir(second) || f.hasDir(image) {
+	if f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "needs 560Mi"); second.Prepared() || f.hasDir(second) || f.hasDir(image) {
 		f.Errorf("a refused workspace is prepared: %+v", second.Status)
 	}
 	f.resize(second, "20Mi")
@@ -331,7 +331,7 @@ func sizeIsCharged(f *workspaces) {
 }
 
 func growthRaces(f *workspaces) {
-	f.limit("300Mi")
+	f.limit("700Mi")
 	first, second := f.createWorkspace("16Mi"), f.createWorkspace("16Mi")
 	f.sync(first)
 	f.sync(second)
@@ -342,7 +342,7 @@ func growthRaces(f *workspaces) {
 		f.must(err)
 		f.reload(w)
 	}
-	if first.StoredBytes()+second.StoredBytes() != 3*96<<20 {
+	if first.StoredBytes()+second.StoredBytes() != 7*96<<20 {
 		f.Errorf("the sizes are %s and %s", first.Status.Size, second.Status.Size)
 	}
 }
@@ -490,7 +490,7 @@ func directoryIsOlder(f *workspaces) {
 }
 
 func snapshotIsMerged(f *workspaces) {
-	f.limit("97Mi")
+	f.limit("225Mi")
 	w := f.createWorkspace("16Mi")
 	s := f.snapshotOf(w, "")
 	f.expect(s, waiting, "not ready yet")
@@ -516,7 +516,7 @@ func snapshotIsMerged(f *workspaces) {
 	f.clock.Step(retentionTime)
 	f.save(f.store.SeriesOf(derived), "second", 600<<10)
 	f.release(derived, "b")
-	if f.sync(derived); f.hasDir(s) || derived.Status.Snapshot.Ref != s.ContentRef() || derived.StoredBytes() != 3*16<<20+s.StoredBytes() {
+	if f.sync(derived); f.hasDir(s) || derived.Status.Snapshot.Ref != s.ContentRef() || derived.StoredBytes() != 7*16<<20+s.StoredBytes() {
 		f.Fatalf("the derived workspace has %+v", derived.Status)
 	}
 	f.expectFiles(f.snapshotOf(derived, ""), "first", "second")
