@@ -54,10 +54,11 @@ func TestAPromotionKeepsAllAttributesOfTheForkAndCanBeUndone(t *testing.T) {
 	must(t, errors.Join(os.Rename(root+"setgid", root+"sticky/moved"), os.Remove(root+"own"), os.Link(root+"acl", root+"linked")))
 	want := describeFiles(t, root, forkUser, forkUser)
 	mustSave(winner, "w")
+	restores := operations(n, "restore")
 	rewind := mustPromote(p, fork)
 	wantSameFiles(t, want, describe())
-	if rewind.Checkpoint.Added > 8192 {
-		t.Errorf("the promotion is %+v", rewind)
+	if rewind.Checkpoint.Added > 8192 || operations(n, "restore") != restores {
+		t.Errorf("the promotion was not a small change in place: %+v", rewind)
 	}
 	mustRewind(p, rewind.Previous.Number)
 	wantSameFiles(t, before, describe())

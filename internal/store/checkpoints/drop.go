@@ -93,10 +93,11 @@ func (d *dropping) run(ctx context.Context) (err error) {
 
 // checkRequest returns nil if the drop may go ahead on top of r.
 func (d *dropping) checkRequest(r records.Record) error {
+	affectsRewind := r.Rewind.IsPromotion() || r.Rewind.Target < r.Drop.Before
 	switch {
 	case !r.Drop.IsPending(d.request):
 		return records.ErrUnchanged
-	case r.Rewind.Pending && (r.Rewind.IsPromotion() || r.Rewind.Target < r.Drop.Before):
+	case r.Rewind.Pending && affectsRewind:
 		return ErrRewindPending
 	}
 	return nil
@@ -149,7 +150,8 @@ func (d *dropping) finish(ctx context.Context) (err error) {
 		return err
 	}
 	d.head, err = d.Update(ctx, func(r *records.Record) error {
-		r.Pruned = records.Pruned{Totals: totalsOf(r.Packs), Budget: max(r.Pruned.Budget, d.limits(*r).budget)} // it has applied no budget
+		// A drop does not apply the budget, so the prune for a lowered one stays due.
+		r.Pruned = records.Pruned{Totals: totalsOf(r.Packs), Budget: max(r.Pruned.Budget, d.limits(*r).budget)}
 		return r.CompleteDrop(d.request)
 	})
 	return err

@@ -106,7 +106,8 @@ func (w Writer) IsPruneDue(head records.Record) bool {
 	hasGrownByHalf := now.Bytes > last.Bytes*3/2+minGrowth
 	hasManyChunks := now.Chunks > last.Chunks+l.chunksPerPrune()
 	hasManyPacks := now.Packs >= last.Packs+packsPerPrune
-	return isNearBound || hasLowerBudget || hasGrownByHalf || hasManyChunks || hasManyPacks
+	hasGrown := hasGrownByHalf || hasManyChunks || hasManyPacks
+	return isNearBound || hasLowerBudget || hasGrown
 }
 
 // isPruneOverdue reports whether a save must prune first, because the writer's prunes never get to their end. The bytes
