@@ -75,6 +75,10 @@ func idleTTLs(t *testing.T, o collection) {
 	o.add(t, member("ada"), "expiring", o.spec("", "ada", ttl))
 	verdict(t, o.tryDelete(t, workspaceController(), "expiring"), "")
 	verdict(t, o.tryDelete(t, workspaceController(), "adas"), "only a Workspace that has spec.idleTTLSeconds")
+	for name, spec := range map[string]fields{"temporary": {"temporary": true}, "fork": {"fork": fields{"workspace": "adas", "checkpoint": 1}}} {
+		o.add(t, member("ada"), name, o.spec("", "ada", spec))
+		verdict(t, o.tryDelete(t, workspaceController(), name), "")
+	}
 
 	editor := user{name: "editor-of-ttls"}
 	o.bind(t, "", rbacv1.Subject{Kind: rbacv1.UserKind, Name: editor.name}, onPolicy("hub", "delegate"), rule(mountsGroup, o.resource, "patch"))
@@ -121,6 +125,7 @@ func controllersWorkspaces(t *testing.T, o collection) {
 		{"spec": fields{"discard": []string{"a"}}},
 		{"spec": fields{"rewind": fields{"request": 1, "checkpoint": 1}}},
 		{"spec": fields{"dropHistory": fields{"request": 1}}},
+		{"spec": fields{"pins": []any{fields{"checkpoint": 1}}}},
 		{"spec": fields{"saveNote": "turn 1"}},
 		{"metadata": fields{"ownerReferences": []fields{{"apiVersion": "v1", "kind": "Pod", "name": "gone", "uid": "gone"}}}},
 	} {

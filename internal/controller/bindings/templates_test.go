@@ -149,6 +149,39 @@ func TestAWorkspaceThatHasTheOnlyCopyOfItsSnapshotIsNotCorrected(t *testing.T) {
 	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceConflict, "the snapshot deleted")
 }
 
+func TestATemplateNeverConfusesATemporaryWorkspaceWithALastingOne(t *testing.T) {
+	for _, isTemporary := range []bool{false, true} {
+		f := newFixture(t)
+		existing, opposite := ofCommit("a"), ofCommit("a")
+		existing.Temporary, opposite.Temporary = isTemporary, !isTemporary
+		_, first := f.bindTemplate("first", existing)
+		f.applyTemplates(first)
+		f.setWorkspaceStatus(v1alpha1.WorkspaceStatus{Record: 1})
+		pod, o := f.bindTemplate("second", opposite)
+		f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceConflict, "its setting temporary")
+	}
+}
+
+func TestATemplateDoesNotCorrectAForkThatHoldsAPin(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	w.Spec.Fork = &v1alpha1.ForkSource{Workspace: "parent", Checkpoint: 3}
+	pod, o := f.bindTemplate("pod", &v1alpha1.WorkspaceTemplate{Fork: &v1alpha1.ForkSource{Workspace: "parent", Checkpoint: 4}})
+	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceConflict, "the checkpoint 3 of the workspace parent")
+}
+
+func TestATemplateWaitsForItsHistoryBudget(t *testing.T) {
+	f := newFixture(t)
+	desired := ofSize("1Gi")
+	desired.History.Budget = new(resource.MustParse("8Gi"))
+	pod, o := f.bindTemplate("pod", desired)
+	f.applyTemplates(o)
+	f.setWorkspaceStatus(v1alpha1.WorkspaceStatus{HistoryBytes: 4 << 30})
+	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceNotReady, "history budget")
+	f.setWorkspaceStatus(v1alpha1.WorkspaceStatus{HistoryBytes: 8 << 30})
+	f.expectGrant(pod, "app")
+}
+
 func TestATemplateChangesNoWorkspaceOfAnotherUserOrService(t *testing.T) {
 	for name, owner := range map[string]v1alpha1.Access{
 		"another user":                {User: "bob"},

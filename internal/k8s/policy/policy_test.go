@@ -185,6 +185,37 @@ func TestAnOmittedSizeIsTheSmallerOfTheDefaultAndTheRulesLimit(t *testing.T) {
 	}
 }
 
+func TestHistoryBudgetIsLimitedByTheRule(t *testing.T) {
+	for _, c := range []struct {
+		rule            string
+		requested, want int64
+		isDenied        bool
+	}{
+		{rule: "{}"},
+		{rule: "{}", requested: 16 << 30, want: 16 << 30},
+		{rule: "{}", requested: 17 << 30, isDenied: true},
+		{rule: "{maxHistoryBudget: 1Gi}", want: 1 << 30},
+		{rule: "{maxHistoryBudget: 1Ti}", requested: 17 << 30, want: 17 << 30},
+	} {
+		p := policyOf(parse[v1alpha1.Rule](t, "{empty: {}, copyOnWrite: "+c.rule+"}"))
+		w := parse[v1alpha1.Workspace](t, "{metadata: {name: work}, spec: {}}")
+		decision, refusal := policy.CheckCopy(p, v1alpha1.Access{}, &w, 0, c.requested)
+		if decision.HistoryBudget != c.want || (refusal != nil) != c.isDenied {
+			t.Errorf("%+v: %+v, %v", c, decision, refusal)
+		}
+	}
+}
+
+func TestDefaultLimitsAdmitTwentyWorkspacesAndTenForks(t *testing.T) {
+	const gitBase = 2 << 30
+	limits := policy.Limits(nil, v1alpha1.Access{Author: &v1alpha1.Author{Name: "ada"}})
+	stored := 30*(grant.StoreFactor*grant.DefaultSize+grant.HistoryBudget(grant.DefaultSize, 0)) + 20*gitBase
+	const onNodes = 11*grant.NodeDiskFactor*grant.DefaultSize + 10*grant.DefaultSize // the forks of a full, mounted parent
+	if limits.Stored < stored || limits.NodeDisk < onNodes {
+		t.Errorf("the limits are %+v", limits)
+	}
+}
+
 func TestAMountAndItsRuleExpandTheUserAlike(t *testing.T) {
 	p := policyOf(parse[[]v1alpha1.Rule](t, `
 - {secret: {name: "$(user)-keys"}}
