@@ -82,7 +82,9 @@ func (k *keptImages) add(from directory, image KeptImage) {
 		return
 	}
 	if len(k.entries) > maxKeptImages {
-		k.removeLocked(0)
+		// Forks are many and are seldom resumed, so they must not displace the images of other workspaces.
+		oldestFork := slices.IndexFunc(k.entries, KeptImage.IsFork)
+		k.removeLocked(max(oldestFork, 0))
 	}
 }
 
