@@ -86,7 +86,7 @@ func (r *reconciler) createFork(ctx context.Context, w *v1alpha1.Workspace, dir 
 	first.Base = origin.head.Base
 	first.Object.Origin.Fork = origin.ref()
 	first.Object.Parent = origin.parentOfForks()
-	if err := r.checkStartFits(ctx, origin, first.Object); err != nil {
+	if err := r.makeRoomForStart(ctx, w, origin, first.Object); err != nil {
 		return records.Record{}, err
 	}
 	head, err := r.createDirectory(ctx, w, dir, first, allowed)
@@ -127,14 +127,16 @@ func inheritBase(w *v1alpha1.Workspace, origin relative) {
 	w.Status.Snapshot.Bytes = 0
 }
 
-// checkStartFits returns a problem if the history of a fork of a fork is too small for its first checkpoint, which is pinned.
-func (r *reconciler) checkStartFits(ctx context.Context, origin relative, fork records.Object) error {
+// makeRoomForStart adds the packs that a fork of a fork may copy to the charge in its status. It returns a problem if the
+// history's budget is too small for the first checkpoint, which is pinned.
+func (r *reconciler) makeRoomForStart(ctx context.Context, w *v1alpha1.Workspace, origin relative, fork records.Object) error {
 	if !origin.head.IsFork() {
 		return nil
 	}
 	proposed := origin.head
 	proposed.Object = fork
 	proposed.Pins = []records.Pin{{Checkpoint: origin.checkpoint.Number, IsStart: true}}
+	w.Status.HistoryBytes = catalog.HistoryBytes(proposed)
 	return catalog.PinProblem(fork.Name, r.CheckPins(ctx, r.SeriesOf(origin.object), proposed))
 }
 

@@ -14,6 +14,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -237,7 +238,7 @@ func (r *reconciler) create(ctx context.Context, w *v1alpha1.Workspace, dir cata
 	return r.createDirectory(ctx, w, dir, first, allowed)
 }
 
-// firstRecord checks the policy, sets the directory and the size in the status, and returns the record that creates the
+// firstRecord checks the policy, sets the directory and the sizes in the status, and returns the record that creates the
 // directory. The status must show the base. size is nil for the policy's default.
 func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Quantity, allowed permission) (records.Record, error) {
 	w.Status.StoreID, w.Status.ObjectUID = dir.ID, w.UID
@@ -249,6 +250,7 @@ func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Qu
 	w.Status.Size = cmp.Or(size, resource.NewQuantity(decision.Size, resource.BinarySI))
 
 	entry := v1alpha1.Mount{}.Resume(w)
+	w.Status.HistoryBytes = grant.HistoryBudget(entry.Size, decision.HistoryBudget)
 	origin := records.Origin{
 		Base: entry.Base(), Branch: entry.Branch, Revision: w.Spec.Revision, Secret: entry.Secret,
 		Snapshot: w.Status.Snapshot.Ref, SnapshotIsShared: w.Status.Snapshot.Shared,
@@ -262,7 +264,6 @@ func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Qu
 
 // createDirectory charges a new workspace, commits its first record, and returns the head.
 func (r *reconciler) createDirectory(ctx context.Context, w *v1alpha1.Workspace, dir catalog.Directory, first records.Record, allowed permission) (records.Record, error) {
-	w.Status.HistoryBytes = catalog.HistoryBytes(first)
 	if !w.Status.Base.IsStored() { // the size of a snapshot includes its stored Git base
 		w.Status.BaseBytes = catalog.GitBaseBytes(first, r.GitCheckoutSize)
 	}
