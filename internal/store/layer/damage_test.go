@@ -45,8 +45,8 @@ func saveDirectory(t testing.TB, to *packtest.Memory, path string) (layer.Tree, 
 	return layer.Tree{Chunks: to, Root: result.Root}, result.Header
 }
 
-// threeLayers returns a saved fork in which each layer replaces, deletes and renames files of those below.
-func threeLayers(t *testing.T) (*overlay, layer.Content) {
+// fourLayers returns a saved fork in which each layer replaces, deletes and renames files of those below.
+func fourLayers(t *testing.T) (*overlay, layer.Content) {
 	base := t.TempDir()
 	many := slices.Concat(longPaths(""), longPaths("wide/"))
 	files := []string{"a/kept", "a/edited", "a/gone", "a/sub/edited", "old/edited", "old/kept", "older/edited", "wide/z/edited", "xattrs/edited", "z/edited"}
@@ -57,10 +57,16 @@ func threeLayers(t *testing.T) (*overlay, layer.Content) {
 	check(t, errors.Join(os.Remove(v.path+"/a/gone"), os.Remove(v.path+"/"+many[0]), os.Link(v.path+"/a/new", v.path+"/z/link"),
 		unix.Setxattr(v.path+"/wide/z", "user.b", make([]byte, 1000), 0)))
 
-	v = v.fork(v.snapshot())
+	v = v.copyOf(v.snapshot())
+	writeAll(t, v.path, "pinned", "a/inherited", "older/new", "zz")
+	check(t, errors.Join(os.Remove(v.path+"/a/edited"), os.Rename(v.path+"/older", v.path+"/oldest")))
+	v.save()
+
+	v = v.fork()
+	check(t, os.Remove(v.path+"/zz"))
 	writeAll(t, v.path, "fork", slices.Concat(many[10:80], many[100:170], []string{"a/sub/new", "wide/z/new", "xattrs/edited", "z/edited"})...)
 	check(t, errors.Join(os.Remove(v.path+"/a/gone-later"), os.Remove(v.path+"/"+many[175]), os.Rename(v.path+"/old", v.path+"/renamed"),
-		os.Rename(v.path+"/older", v.path+"/a/sub/moved"), os.Link(v.path+"/a/sub/new", v.path+"/z/link2"),
+		os.Rename(v.path+"/oldest", v.path+"/a/sub/moved"), os.Link(v.path+"/a/sub/new", v.path+"/z/link2"),
 		writeAt(v.path+"/sparse", 1<<20, 1), writeAt(v.path+"/sparse", 0, 2), unix.Setxattr(v.path+"/xattrs", "user.a", make([]byte, 1000), 0)))
 	check(t, unix.Removexattr(v.path+"/wide/z", "user.b"))
 	v.save()
@@ -76,6 +82,7 @@ func without(c layer.Content, d pack.Digest) layer.Content {
 	chunks.Delete(d)
 	return layer.Content{
 		Changes:  layer.Tree{Chunks: chunks, Root: c.Changes.Root},
+		Pinned:   &layer.Tree{Chunks: chunks, Root: c.Pinned.Root},
 		Snapshot: &layer.Tree{Chunks: chunks, Root: c.Snapshot.Root},
 		Base:     &layer.Tree{Chunks: chunks, Root: c.Base.Root},
 	}
@@ -108,7 +115,7 @@ func wantIntactOrReported(t *testing.T, want, got map[string]visitedEntry, repor
 }
 
 func TestARestoreAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *testing.T) {
-	v, content := threeLayers(t)
+	v, content := fourLayers(t)
 	want := visited(readTree(t, v.path))
 	chunks, err := walk(t.Context(), content.Changes)
 	check(t, err)
@@ -129,7 +136,7 @@ func TestARestoreAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *testing.T
 		_, err = upperdir.Restore(t.Context(), tree, openRoot(t, upper), options)
 		check(t, err)
 		wantLines(t, reported, predicted...)
-		lower := v.stack.Snapshot.Path() + ":" + v.stack.Base.Path()
+		lower := v.lowerdir()
 		check(t, unix.Mount("overlay", path, "overlay", 0, fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=on,index=off,metacopy=off", lower, upper, work)))
 		t.Cleanup(func() { check(t, unix.Unmount(path, unix.MNT_DETACH)) })
 		got := visited(readTree(t, path))
@@ -144,13 +151,13 @@ func TestARestoreAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *testing.T
 }
 
 func TestTheMergedViewAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *testing.T) {
-	v, content := threeLayers(t)
+	v, content := fourLayers(t)
 	want := visited(readTree(t, v.path))
 	got, reported, err := visitMount(t.Context(), content)
 	check(t, err)
 	wantLines(t, reported)
 	wantIntactOrReported(t, want, got, nil)
-	chunks, err := walk(t.Context(), content.Changes, *content.Snapshot, *content.Base)
+	chunks, err := walk(t.Context(), content.Changes, *content.Pinned, *content.Snapshot, *content.Base)
 	check(t, err)
 	delete(chunks, content.Changes.Root)
 	for d := range chunks {
@@ -215,9 +222,9 @@ func results(t *testing.T, c layer.Content) (intact map[string]string) {
 }
 
 func TestExportsAndMergesAfterAnyDamageAreRightOrFailWithThePath(t *testing.T) {
-	_, content := threeLayers(t)
+	_, content := fourLayers(t)
 	want := results(t, content)
-	chunks, err := walk(t.Context(), content.Changes, *content.Snapshot, *content.Base)
+	chunks, err := walk(t.Context(), content.Changes, *content.Pinned, *content.Snapshot, *content.Base)
 	check(t, err)
 	for d := range chunks {
 		for name, got := range results(t, without(content, d)) {

@@ -166,7 +166,7 @@ func TestAnExportHasTheWorkInTheBaseSnapshot(t *testing.T) {
 	v := newOverlay(t, "deleted", "edited", "kept", "old/f")
 	create(t, v.path, "new", "dropped", "closed/secret", "old/g")
 	check(t, errors.Join(os.Remove(v.path+"/deleted"), os.WriteFile(v.path+"/edited", []byte("first"), 0)))
-	v = v.fork(v.snapshot())
+	v = v.copyOf(v.snapshot())
 	v.owner = grant.Owner{UID: 1234, GID: 567}
 	create(t, v.path, "later")
 	check(t, errors.Join(os.Remove(v.path+"/dropped"), os.Rename(v.path+"/old", v.path+"/renamed"), os.Chmod(v.path+"/closed", 0o700)))
@@ -207,11 +207,11 @@ func TestAFurtherNameHasThePermissionsAndTheTypeOfItsFile(t *testing.T) {
 	}
 }
 
-func TestAHardLinkOfASnapshotKeepsItsContentWhenAForkRemovesItsFirstName(t *testing.T) {
+func TestAHardLinkOfASnapshotKeepsItsContentWhenItsCopyRemovesItsFirstName(t *testing.T) {
 	v := newOverlay(t)
 	create(t, v.path, "a", "b")
 	check(t, errors.Join(os.Link(v.path+"/a", v.path+"/a2"), os.Link(v.path+"/b", v.path+"/b2")))
-	v = v.fork(v.snapshot())
+	v = v.copyOf(v.snapshot())
 	check(t, errors.Join(os.Remove(v.path+"/a"), os.Remove(v.path+"/b")))
 	v.save()
 	merged, err := layer.Merge(t.Context(), v.chunks, layer.Content{Changes: v.saved, Snapshot: v.origin}, nil)
@@ -226,7 +226,7 @@ func TestFilesThatARenameMovesBeyondTheLongestPathAreAnOmission(t *testing.T) {
 	long := strings.Repeat(strings.Repeat("n", 255)+"/", 9)
 	v := newOverlay(t)
 	create(t, v.path, "a/"+long, "b/"+long)
-	v = v.fork(v.snapshot())
+	v = v.copyOf(v.snapshot())
 	check(t, os.Rename(v.path+"/a", v.path+"/b/"+long+"a"))
 	v.save()
 	changes := diff(t, v.content())

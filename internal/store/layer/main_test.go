@@ -70,10 +70,10 @@ type overlay struct {
 	// chunks has all that was saved, and saved is the last committed save. Its root is zero before the first.
 	chunks *packtest.Memory
 	saved  layer.Tree
-	// origin is what stack.Snapshot was restored from, or nil.
-	origin   *layer.Tree
-	indexDir string
-	owner    grant.Owner
+	// pinned and origin are what stack.Pinned and stack.Snapshot were restored from, or nil.
+	pinned, origin *layer.Tree
+	indexDir       string
+	owner          grant.Owner
 }
 
 // mountOverlay mounts an overlay whose upper directory is on disk, and empty. snapshot may be "".
@@ -85,19 +85,26 @@ func mountOverlay(t testing.TB, disk *beneath.Dir, snapshot, base string) *overl
 // mountOverlayAs restores the upper directory from saved, unless its root is zero. Its chunks are a packtest.Memory.
 func mountOverlayAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot, base string, saved layer.Tree) *overlay {
 	t.Helper()
+	lower := upperdir.Stack{Base: openRoot(t, base)}
+	if snapshot != "" {
+		lower.Snapshot = openRoot(t, snapshot)
+	}
+	return mountAbove(t, owner, disk, lower, saved)
+}
+
+// mountAbove mounts the lower layers of a stack with a new upper directory.
+func mountAbove(t testing.TB, owner grant.Owner, disk *beneath.Dir, lower upperdir.Stack, saved layer.Tree) *overlay {
+	t.Helper()
 	state, err := os.MkdirTemp(disk.Path(), "")
 	check(t, err)
 	check(t, os.Mkdir(state+"/upper", 0o755))
 	v := &overlay{t: t, path: t.TempDir(), disk: disk, chunks: saved.Chunks.(*packtest.Memory), saved: saved, indexDir: t.TempDir(), owner: owner}
-	v.stack = upperdir.Stack{Upper: openRoot(t, state+"/upper"), Base: openRoot(t, base)}
-	if snapshot != "" {
-		v.stack.Snapshot = openRoot(t, snapshot)
-	}
+	v.stack = upperdir.Stack{Upper: openRoot(t, state+"/upper"), Pinned: lower.Pinned, Snapshot: lower.Snapshot, Base: lower.Base}
 	if !saved.Root.IsZero() {
 		_, err := upperdir.Restore(t.Context(), saved, v.stack.Upper, upperdir.RestoreOptions{Owner: owner, SetID: true})
 		check(t, err)
 		check(t, upperdir.WriteIndex(t.Context(), v.stack, v.indexDir, saved))
-	} else if snapshot != "" {
+	} else if lower.Pinned != nil || lower.Snapshot != nil {
 		check(t, v.stack.CopyRoot())
 	}
 	check(t, os.Mkdir(state+"/work", 0o755))
@@ -106,14 +113,21 @@ func mountOverlayAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot
 	return v
 }
 
+// lowerdir returns the value of that mount option.
+func (v *overlay) lowerdir() string {
+	var paths []string
+	for _, dir := range []*beneath.Dir{v.stack.Pinned, v.stack.Snapshot, v.stack.Base} {
+		if dir != nil {
+			paths = append(paths, dir.Path())
+		}
+	}
+	return strings.Join(paths, ":")
+}
+
 func (v *overlay) mount() {
 	v.t.Helper()
-	lower := v.stack.Base.Path()
-	if v.stack.Snapshot != nil {
-		lower = v.stack.Snapshot.Path() + ":" + lower
-	}
 	state := filepath.Dir(v.stack.Upper.Path())
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,redirect_dir=on,index=off,metacopy=off,xino=on", lower, state)
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,redirect_dir=on,index=off,metacopy=off,xino=on", v.lowerdir(), state)
 	check(v.t, unix.Mount("overlay", v.path, "overlay", 0, options))
 }
 
@@ -163,10 +177,12 @@ func (v *overlay) saveWith(o upperdir.SaveOptions) layer.Result {
 	return result
 }
 
-// changes returns the last committed save without its base snapshot, and content returns it with that.
+// changes returns the last committed save alone, and content returns it with all layers above the base.
 func (v *overlay) changes() layer.Content { return layer.Content{Changes: v.saved} }
 
-func (v *overlay) content() layer.Content { return layer.Content{Changes: v.saved, Snapshot: v.origin} }
+func (v *overlay) content() layer.Content {
+	return layer.Content{Changes: v.saved, Pinned: v.pinned, Snapshot: v.origin}
+}
 
 func (v *overlay) save() layer.Result {
 	v.t.Helper()
@@ -190,12 +206,8 @@ func (v *overlay) snapshot() layer.Tree {
 // resume restores the last save into another upper directory on disk.
 func (v *overlay) resume(disk *beneath.Dir) *overlay {
 	v.t.Helper()
-	snapshot := ""
-	if v.stack.Snapshot != nil {
-		snapshot = v.stack.Snapshot.Path()
-	}
-	resumed := mountOverlayAs(v.t, testOwner(), disk, snapshot, v.stack.Base.Path(), v.saved)
-	resumed.origin = v.origin
+	resumed := mountAbove(v.t, testOwner(), disk, v.stack, v.saved)
+	resumed.pinned, resumed.origin = v.pinned, v.origin
 	return resumed
 }
 
@@ -205,13 +217,26 @@ func (v *overlay) wantResumable() {
 	wantTree(v.t, readTree(v.t, v.path), readTree(v.t, v.resume(v.disk).path), 0)
 }
 
-func (v *overlay) fork(snapshot layer.Tree) *overlay {
+// copyOf mounts a copy of a snapshot on the same base.
+func (v *overlay) copyOf(snapshot layer.Tree) *overlay {
 	v.t.Helper()
 	dir := v.t.TempDir()
 	_, err := upperdir.Restore(v.t.Context(), snapshot, openRoot(v.t, dir), upperdir.RestoreOptions{Owner: testOwner()})
 	check(v.t, err)
-	fork := mountOverlayAs(v.t, testOwner(), v.disk, dir, v.stack.Base.Path(), layer.Tree{Chunks: v.chunks})
-	fork.origin = &snapshot
+	copied := mountOverlayAs(v.t, testOwner(), v.disk, dir, v.stack.Base.Path(), layer.Tree{Chunks: v.chunks})
+	copied.origin = &snapshot
+	return copied
+}
+
+// fork mounts a fork of the last save. v must not be a fork itself.
+func (v *overlay) fork() *overlay {
+	v.t.Helper()
+	lower := v.stack
+	lower.Pinned = openRoot(v.t, v.t.TempDir())
+	_, err := upperdir.Restore(v.t.Context(), v.saved, lower.Pinned, upperdir.RestoreOptions{Owner: testOwner(), SetID: true})
+	check(v.t, err)
+	fork := mountAbove(v.t, testOwner(), v.disk, lower, layer.Tree{Chunks: v.chunks})
+	fork.pinned, fork.origin = new(v.saved), v.origin
 	return fork
 }
 

@@ -68,7 +68,7 @@ func wantChanges(t *testing.T, before, after tree, changes []view.Change) {
 }
 
 //soak:also saves
-func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
+func TestRandomChangesSurviveSavesResumesForksAndSnapshots(t *testing.T) {
 	seeds := soak.Size(uint64(2), 300)
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 			}
 			v, base := mountOverlay(t, newDisk(t, "128M"), "", m.Root), readTree(t, m.Root)
 			baseTree, _ := saveDirectory(t, v.chunks, m.Root)
-			for range 4 {
+			for range 4 { // a workspace, its fork, a copy of that fork's snapshot, and its fork
 				lower := readTree(t, v.path)
 				for range 1 + m.IntN(4) {
 					v = changeAndSave(t, m, v)
@@ -86,18 +86,30 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 					wantChanges(t, base, readTree(t, v.path), diff(t, v.content()))
 					wantMergedView(t, v, baseTree)
 				}
-				merged, err := layer.Merge(t.Context(), v.chunks, v.content(), nil)
-				check(t, err)
-				want, both := readTree(t, v.path), []layer.Tree{{Chunks: v.chunks, Root: merged.Root}, v.snapshot()}
-				m.Shuffle(2, func(i, j int) { both[i], both[j] = both[j], both[i] })
-				for _, f := range both {
-					v = v.fork(f)
-					wantTree(t, want, readTree(t, v.path), setID)
-					wantChanges(t, base, want, diff(t, layer.Content{Changes: f}))
+				want := readTree(t, v.path)
+				if v.pinned == nil {
+					v = v.fork()
+					wantTree(t, want, readTree(t, v.path), 0)
+					continue
 				}
+				wantTree(t, want, readTree(t, promoted(t, v).path), 0)
+				snapshot := v.snapshot()
+				v = v.copyOf(snapshot)
+				wantTree(t, want, readTree(t, v.path), setID)
+				wantChanges(t, base, want, diff(t, layer.Content{Changes: snapshot}))
 			}
 		})
 	}
+}
+
+// promoted mounts the parent of a fork, with the fork's last save merged into its own changes.
+func promoted(t *testing.T, fork *overlay) *overlay {
+	t.Helper()
+	merged, err := layer.Merge(t.Context(), fork.chunks, layer.Content{Changes: fork.saved, Pinned: fork.pinned}, nil)
+	check(t, err)
+	lower := fork.stack
+	lower.Pinned = nil
+	return mountAbove(t, testOwner(), fork.disk, lower, layer.Tree{Chunks: fork.chunks, Root: merged.Root})
 }
 
 // wantMergedView checks that the stored layers alone give the files of the mount.

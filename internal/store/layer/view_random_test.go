@@ -25,7 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-// turn is a checkpoint, or the base if its content has no changes.
+// turn is a checkpoint, or the base layers if its content has no changes.
 type turn struct {
 	content layer.Content
 	files   tree
@@ -76,11 +76,19 @@ func TestRandomCheckpointsAreReadComparedAndPatchedLikeTheirShadows(t *testing.T
 				m.Mutate()
 			}
 			v := mountOverlay(t, newDisk(t, "128M"), "", m.Root)
-			base := newTurn(t, layer.Content{Base: v.withBase().Base}, m.Root)
+			first := newTurn(t, layer.Content{Base: v.withBase().Base}, m.Root)
 			m.Scope = []mutator.Scope{mutator.Unprivileged, mutator.Privileged}[seed/2%2]
-			for range 2 {
-				turns := []turn{base}
-				for range 3 {
+			for generation, saves := range []int{3, 3, 2} {
+				switch generation {
+				case 1:
+					v = v.copyOf(v.snapshot())
+				case 2:
+					v = v.fork()
+					first = newTurn(t, v.withBase(), v.path)
+					wantView(t, first)
+				}
+				turns := []turn{first}
+				for range saves {
 					m.Root = v.path
 					for range 1 + m.IntN(50) {
 						m.Mutate()
@@ -98,7 +106,6 @@ func TestRandomCheckpointsAreReadComparedAndPatchedLikeTheirShadows(t *testing.T
 					wantTar(t, pair[0], pair[1])
 					turns = append(turns, latest)
 				}
-				v = v.fork(v.snapshot())
 			}
 		})
 	}

@@ -183,7 +183,7 @@ func TestAViewWithoutChangesHasTheBaseLayers(t *testing.T) {
 	v := newOverlay(t, "base", "gone")
 	create(t, v.path, "snapshot")
 	check(t, os.Remove(v.path+"/gone"))
-	v = v.fork(v.snapshot())
+	v = v.copyOf(v.snapshot())
 	create(t, v.path, "later")
 	v.save()
 	lower, err := view.OpenLower(t.Context(), v.withBase(), testBase())
@@ -338,4 +338,15 @@ func TestAComparisonOfTheDeepestTreesTakesLittleMemory(t *testing.T) {
 	if len(changes) != 256+1+257*15 || changes[256].Reason != viewdiff.TooDeep || growth() > 8<<20 {
 		t.Errorf("%d changes took %d bytes", len(changes), growth())
 	}
+}
+
+func TestAViewHasTheSetIDBitsOfItsMount(t *testing.T) {
+	const script = `touch "$0"; chmod 6755 "$0"; mkdir -m 2775 "$0-dir"`
+	v := newOverlay(t)
+	run(t, v.path, nil, "sh", "-ec", script, "snapshot")
+	v = v.copyOf(v.snapshot())
+	run(t, v.path, nil, "sh", "-ec", script, "pinned")
+	v.save()
+	v = v.fork()
+	wantView(t, newTurn(t, v.withBase(), v.path))
 }

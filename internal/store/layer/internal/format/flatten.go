@@ -20,7 +20,8 @@ func (f *flattener) run(ctx context.Context, upper func(Sink) error) error {
 }
 
 // flattener passes on the one layer that has the effect of an upper layer over snapshot. The coverage of both is
-// relative to the layers below them, and that of the result to the base.
+// relative to the layers below them, and that of the result to the base. For more layers, flatteners are chained: the
+// snapshot of each is the next lower layer, such as a fork's pinned checkpoint, and its base is all beneath that.
 type flattener struct {
 	snapshot Opener
 	omitted  Omitted

@@ -3,7 +3,7 @@
 //
 // An [Entry] is one name in a layer, and a whole layer is a [Stream] of entries in one order, so memory does not grow
 // with their number. A [Writer] stores such a stream, and a [Reader] returns it from chunks that may be hostile.
-// [Flatten], [Layers] and [VisitAll] combine several layers by the rules of overlayfs.
+// [Layers] and [VisitAll] combine several layers by the rules of overlayfs.
 package format
 
 import (
