@@ -15,9 +15,13 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-const firstStore = "../store/backup/testdata/formats/0.1/store"
+const (
+	firstStore     = "../store/backup/testdata/formats/0.1/store"
+	storeWithForks = "../store/backup/testdata/formats/0.1-forks/store"
+)
 
-// These scripts need no cluster. Each starts with a copy of the first release's store in the directory "store".
+// These scripts need no cluster. Each starts with a copy of the first release's store in the directory "store", and
+// one with forks in "forks".
 func TestStoreScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:                 "testdata/store",
@@ -25,6 +29,9 @@ func TestStoreScripts(t *testing.T) {
 		RequireUniqueNames:  true,
 		UpdateScripts:       os.Getenv(rewriteEnv) != "",
 		Setup: func(env *testscript.Env) error {
+			if err := os.CopyFS(env.WorkDir+"/forks", os.DirFS(storeWithForks)); err != nil {
+				return err
+			}
 			return os.CopyFS(env.WorkDir+"/store", os.DirFS(firstStore))
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){"exits": exits, "damage": damage},

@@ -36,6 +36,7 @@ type layerInfo struct {
 }
 
 type record struct {
+	Object        struct{ Parent struct{ ID, Root string } }
 	Git, Snapshot layerInfo
 	Packs         []packInfo
 	Checkpoints   []struct {
@@ -80,6 +81,12 @@ type Use struct {
 func Read(store fs.FS, dir string, checkpoint int64) (root *File, uses []Use) {
 	baseDir, _, _ := strings.Cut(dir, "/recovered/")
 	bases := readHead(store, baseDir)
+	var pinned layerInfo
+	if parent := bases.Object.Parent; parent.ID != "" {
+		baseDir = path.Join(path.Dir(baseDir), parent.ID)
+		bases = readHead(store, baseDir)
+		pinned = layerInfo{Root: parent.Root, Packs: bases.Packs}
+	}
 	own := readHead(store, dir)
 	changes := layerInfo{Packs: own.Packs}
 	for _, c := range own.Checkpoints {
@@ -88,8 +95,8 @@ func Read(store fs.FS, dir string, checkpoint int64) (root *File, uses []Use) {
 		}
 	}
 	root = &File{}
-	dirs := []string{baseDir, baseDir, dir}
-	for i, l := range []layerInfo{bases.Git, bases.Snapshot, changes} {
+	dirs := []string{baseDir, baseDir, baseDir, dir}
+	for i, l := range []layerInfo{bases.Git, bases.Snapshot, pinned, changes} {
 		if l.Root != "" {
 			t := openTree(store, dirs[i], l.Packs)
 			root = merge(t.readRoot(l.Root), root, root)

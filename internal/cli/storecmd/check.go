@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -24,7 +25,8 @@ func newCheck(open BucketOpener) *cobra.Command {
 		Short: "Read all stored data, and name the damaged files",
 		Long: `check verifies every chunk, and prints each damaged pack and each damaged file, with the
 checkpoint or base that has it. A path that ends with a slash is a directory whose listing is
-damaged. It exits with 3 if it finds damage, and with 1 if it could not read something.`,
+damaged. It exits with 3 if it finds damage, and with 1 if it could not read something. With a
+fork, it also checks its parent.`,
 		Example: `  node-mounts store check /backup/store
   node-mounts store check s3://my-bucket/store team-a/ada-app`,
 		Args: cmdline.ArgsBetween(1, 2, "a STORE"),
@@ -42,6 +44,9 @@ func checkStore(ctx context.Context, out io.Writer, from location, s selection) 
 	selected, err := s.require(ctx, store)
 	if err != nil {
 		return err
+	}
+	if s.name != "" {
+		selected = withParents(ctx, store, selected)
 	}
 	check := func(ctx context.Context, d backup.Directory) (findings, error) { return checkDirectory(ctx, store, d) }
 	failed := directoryErrors{out: out}
@@ -61,6 +66,19 @@ func checkStore(ctx context.Context, out io.Writer, from location, s selection) 
 	return failed.err("did not pass the check")
 }
 
+// withParents adds the parent of each fork, which contains the files that the fork has inherited.
+func withParents(ctx context.Context, store storage.Storage, selected []backup.Directory) []backup.Directory {
+	all := slices.Clone(selected)
+	for _, d := range selected {
+		r, _ := backup.BestRecord(ctx, d.In(store)) // its check reports the error
+		parent := backup.Directory{Namespace: d.Namespace, ID: r.Object.Parent.ID}
+		if r.IsFork() && !r.Purged && !slices.Contains(all, parent) {
+			all = append(all, parent)
+		}
+	}
+	return all
+}
+
 // findings contains a line for each damaged path and pack of the directory with this name.
 type findings struct{ name, lines string }
 
@@ -77,7 +95,25 @@ func checkDirectory(ctx context.Context, store storage.Storage, d backup.Directo
 	if checkErr := checkContent(ctx, &lines, name, checkpoints.Ref{Series: d.In(store), Head: &r}); err == nil {
 		err = checkErr
 	}
+	if err == nil {
+		err = checkPin(ctx, d.In(store), r)
+	}
 	return findings{name: name, lines: lines.String()}, err
+}
+
+// checkPin returns an error if the directory is a fork whose checkpoints lack their base layers.
+func checkPin(ctx context.Context, series records.Series, r records.Record) error {
+	if !r.Newest().Exists() { // a new fork gets its pin only after its directory
+		return nil
+	}
+	_, pinErr := backup.FindBases(ctx, series, r)
+	if pinErr == nil {
+		return nil
+	}
+	if head, err := series.Head(ctx); err == nil && head.Purged { // which has ended the pin since r was read
+		return records.ErrPurged
+	}
+	return pinErr
 }
 
 func checkContent(ctx context.Context, out io.Writer, name string, ref checkpoints.Ref) error {

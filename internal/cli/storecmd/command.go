@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/store/backup"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
@@ -75,7 +76,7 @@ func (s selection) find(ctx context.Context, store storage.Storage) ([]backup.Di
 		if s.name == "" || s.name == d.ID {
 			return true, nil
 		}
-		r, err := backup.BestRecord(ctx, d.Parent().In(store))
+		r, err := backup.BestRecord(ctx, d.Enclosing().In(store))
 		return r.Object.Name == s.name, err
 	}
 	var selected []backup.Directory
@@ -112,7 +113,7 @@ func isStorageError(err error) bool {
 }
 
 func isDamage(err error) bool {
-	return errors.Is(err, pack.ErrDamaged) || errors.Is(err, records.ErrDamaged)
+	return errors.Is(err, pack.ErrDamaged) || errors.Is(err, records.ErrDamaged) || errors.Is(err, checkpoints.ErrParentGone)
 }
 
 // describeDirectory names a directory in a message.

@@ -35,7 +35,8 @@ verifies them. After an interruption, run it again. Until then, TARGET has the o
 one. A bucket as TARGET must first pass the same probe of conditional writes as a cluster's store.
 
 It leaves a workspace in TARGET as it is if that is newer, or has files that STORE has lost to
-damage or a rollback. It then goes on with the others, and exits with 3.`,
+damage or a rollback. It then goes on with the others, and exits with 3. It lists forks, which are
+temporary, and does not copy them.`,
 		Example: `  node-mounts store copy /store /backup/store --delete
   node-mounts store copy s3://my-bucket/store gs://my-backups/store
   node-mounts store copy /backup/store /store team-a/ada-app
@@ -151,6 +152,10 @@ func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) erro
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
+		if errors.Is(copied.Err, backup.ErrFork) {
+			fmt.Fprintf(c.out, "%s: skipped, because it is a fork\n", copied.Value.name)
+			continue
+		}
 		if copied.Value.Result != (backup.Result{}) {
 			fmt.Fprintf(c.out, "%s: copied %s\n", copied.Value.name, describeTransfer(copied.Value.Result))
 		}
@@ -262,7 +267,7 @@ func (c *copyRun) checkAreCopies(ctx context.Context, directories []backup.Direc
 
 // nameIn names a directory in a message, if need be without the name of its object.
 func nameIn(ctx context.Context, store storage.Storage, d backup.Directory) string {
-	r, _ := backup.BestRecord(ctx, d.Parent().In(store))
+	r, _ := backup.BestRecord(ctx, d.Enclosing().In(store))
 	return describeDirectory(d, r)
 }
 

@@ -40,7 +40,8 @@ func newExtract(open BucketOpener) *cobra.Command {
 		Use:   "extract STORE NAMESPACE/NAME OUTPUT",
 		Short: "Write all files of a checkpoint to a directory or a tar",
 		Long: `extract writes a checkpoint with its base snapshot and its Git base to OUTPUT, a new or empty
-directory. The result is a working repository, with its unpushed commits.
+directory. The result is a working repository, with its unpushed commits. That of a fork includes
+the files that it has inherited.
 
 It omits and lists what could harm you: Git's hooks and settings, symlinks that may lead outside,
 and names that are unsafe on some systems. If files are damaged, it writes all others, lists the
@@ -137,7 +138,10 @@ func (x *extractRun) extract(ctx context.Context, store storage.Storage, d backu
 	switch {
 	case x.lost > 0:
 		err := fmt.Errorf("%s could not be extracted; all others were", cmdline.Plural(x.lost, "path", "paths"))
-		return cmdline.CheckFailed(errors.Join(err, opened.RecordErr), "an older --checkpoint or a backup may have a damaged file, and --tar takes any name")
+		return cmdline.CheckFailed(errors.Join(err, opened.RecordErr, opened.ParentErr), "an older --checkpoint or a backup may have a damaged file, and --tar takes any name")
+	case opened.ParentErr != nil:
+		err := fmt.Errorf("these are only the fork's own changes: %w", opened.ParentErr)
+		return cmdline.CheckFailed(errors.Join(err, opened.RecordErr), "")
 	case opened.RecordErr != nil:
 		return cmdline.CheckFailed(fmt.Errorf("the files may lack later saves: %w", opened.RecordErr), "")
 	}

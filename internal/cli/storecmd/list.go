@@ -30,6 +30,8 @@ type storedDirectory struct {
 	Name      string       `json:"name,omitempty"`
 	Owner     string       `json:"owner,omitempty"`
 	State     string       `json:"state"`
+	// Parent is set for a fork.
+	Parent storedParent `json:"parent,omitzero"`
 	// Problem is why the head cannot be read, or what it says about damage.
 	Problem     string             `json:"problem,omitempty"`
 	Record      int64              `json:"record"`
@@ -39,12 +41,22 @@ type storedDirectory struct {
 	Checkpoints []storedCheckpoint `json:"checkpoints"`
 }
 
+type storedParent struct {
+	ID         string `json:"id"`
+	Name       string `json:"name"`
+	Checkpoint int64  `json:"checkpoint"`
+}
+
 type storedCheckpoint struct {
 	Number     int64     `json:"number"`
 	SavedAt    time.Time `json:"savedAt"`
 	AddedBytes int64     `json:"addedBytes"`
 	Note       string    `json:"note,omitempty"`
 	RewoundTo  int64     `json:"rewoundTo,omitempty"`
+	// PromotedFrom is the name of a fork. Pinned is true if a user has pinned the checkpoint.
+	PromotedFrom string `json:"promotedFrom,omitempty"`
+	Pinned       bool   `json:"pinned,omitempty"`
+	Forks        int    `json:"forks,omitempty"`
 }
 
 type listOptions struct {
@@ -114,12 +126,13 @@ func readStoredDirectory(ctx context.Context, store storage.Storage, d backup.Di
 	}
 	object := r.Object
 	if d.Recovered != "" {
-		parent, _ := backup.BestRecord(ctx, d.Parent().In(store)) // its own row has the error
-		object = parent.Object
+		workspace, _ := backup.BestRecord(ctx, d.Enclosing().In(store)) // its own row has the error
+		object = workspace.Object
 	}
 	item := storedDirectory{
 		Namespace: d.Namespace, ID: d.ID, Recovered: d.Recovered, Kind: object.Kind, Name: object.Name, Owner: object.Owner,
 		State: stateOf(d, r), Record: r.Number, DeletedAt: r.DeletedAt, Base: r.Base, Bytes: pack.TotalSize(r.AllPacks()),
+		Parent:      storedParent{ID: object.Parent.ID, Name: object.Parent.Name, Checkpoint: object.Parent.Checkpoint},
 		Checkpoints: []storedCheckpoint{},
 	}
 	switch {
@@ -130,8 +143,10 @@ func readStoredDirectory(ctx context.Context, store storage.Storage, d backup.Di
 		item.Problem = pack.ErrDamaged.Error()
 	}
 	for _, c := range r.Checkpoints {
+		pin := r.PinOf(c.Number)
 		item.Checkpoints = append(item.Checkpoints, storedCheckpoint{
 			Number: c.Number, SavedAt: c.SavedAt, AddedBytes: c.Added, Note: c.Note, RewoundTo: c.RewoundTo,
+			PromotedFrom: c.PromotedFrom, Pinned: pin.ObjectUID != "", Forks: len(pin.Forks),
 		})
 	}
 	return item, nil
@@ -164,18 +179,21 @@ func formatSavedAt(c storedCheckpoint) string { return c.SavedAt.UTC().Format(ti
 
 func printStoredDirectories(out io.Writer, all []storedDirectory) error {
 	var rows [][]string
-	hasRecovered, hasProblem := false, false
+	var hasRecovered, hasFork, hasProblem bool
 	for _, d := range all {
+		count := strconv.Itoa(len(d.Checkpoints))
 		savedAt := ""
 		if len(d.Checkpoints) > 0 {
 			savedAt = formatSavedAt(d.Checkpoints[len(d.Checkpoints)-1])
 		}
-		rows = append(rows, d.row(string(d.Kind), d.Owner, d.State, strconv.Itoa(len(d.Checkpoints)), savedAt, cmdline.FormatBytes(d.Bytes), d.Problem))
+		rows = append(rows, d.row(string(d.Kind), d.Parent.Name, d.Owner, d.State, count, savedAt, cmdline.FormatBytes(d.Bytes), d.Problem))
 		hasRecovered = hasRecovered || d.Recovered != ""
+		hasFork = hasFork || d.Parent.ID != ""
 		hasProblem = hasProblem || d.Problem != ""
 	}
-	head := []string{"NAMESPACE", "NAME", "ID", "RECOVERED", "KIND", "OWNER", "STATE", "CHECKPOINTS", "SAVED", "STORED", "PROBLEM"}
-	return printer.WriteColumns(out, head, rows, printer.ShownIf(hasRecovered, "RECOVERED"), printer.ShownIf(hasProblem, "PROBLEM"))
+	head := []string{"NAMESPACE", "NAME", "ID", "RECOVERED", "KIND", "PARENT", "OWNER", "STATE", "CHECKPOINTS", "SAVED", "STORED", "PROBLEM"}
+	return printer.WriteColumns(out, head, rows,
+		printer.ShownIf(hasRecovered, "RECOVERED"), printer.ShownIf(hasFork, "PARENT"), printer.ShownIf(hasProblem, "PROBLEM"))
 }
 
 func printStoredCheckpoints(out io.Writer, all []storedDirectory) error {

@@ -18,6 +18,9 @@ var (
 	ErrWouldLose = errors.New("the target was left as it is, because it may have files that the source lacks")
 	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is.
 	ErrGone = errors.New("the source no longer has it")
+	// ErrFork means that the directory belongs to a fork, and was not copied. Forks are temporary, and a copy of one could
+	// not be kept consistent with that of its parent.
+	ErrFork = errors.New("forks are not copied")
 
 	errPruned = errors.New("the source keeps pruning packs before they are copied")
 )
@@ -37,13 +40,19 @@ type Result struct {
 // copies, writes the record last, and only then deletes the packs that the record no longer lists. So the target has
 // the old state or the new one, whenever it is interrupted. It never changes the source, where saves may be running.
 //
-// Errors: ErrWouldLose; ErrGone; pack.ErrDamaged if it has copied as much as is intact; those of records.Series.Head for the
-// source; and those of the storages.
+// Errors: ErrWouldLose; ErrGone; ErrFork; pack.ErrDamaged if it has copied as much as is intact; those of
+// records.Series.Head for the source; and those of the storages.
 func Copy(ctx context.Context, source, target storage.Storage, d Directory) (Result, error) {
 	source = ReadOnly(source)
+	if d.Recovered != "" {
+		workspace, _ := BestRecord(ctx, d.Enclosing().In(source)) // its own copy reports the error
+		if workspace.IsFork() {
+			return Result{}, ErrFork
+		}
+	}
 	c := copier{
 		transfer: transfer{source: d.In(source), target: d.In(target)},
-		ref:      checkpoints.Ref{Series: d.Parent().In(source), Recovered: d.Recovered},
+		ref:      checkpoints.Ref{Series: d.Enclosing().In(source), Recovered: d.Recovered},
 		intact:   map[string]bool{},
 	}
 	var err error
@@ -116,7 +125,10 @@ func (c *copier) install(ctx context.Context, next records.File) error {
 }
 
 func (c *copier) readSource(ctx context.Context) (records.File, error) {
-	_, err := c.source.Head(ctx) // which also notices that the highest record is lost
+	head, err := BestRecord(ctx, c.source) // which also notices that the highest record is lost
+	if head.IsFork() && !head.Purged {
+		return records.File{}, ErrFork
+	}
 	var next records.File
 	if err == nil {
 		next, err = c.source.HighestFile(ctx)

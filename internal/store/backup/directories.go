@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"path"
 
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
@@ -20,8 +21,8 @@ type Directory struct {
 	Recovered string
 }
 
-// Parent returns the directory that recovered changes belong to. For any other, it returns d.
-func (d Directory) Parent() Directory { return Directory{Namespace: d.Namespace, ID: d.ID} }
+// Enclosing returns the directory that recovered changes belong to. For any other, it returns d.
+func (d Directory) Enclosing() Directory { return Directory{Namespace: d.Namespace, ID: d.ID} }
 
 // In returns the records that d has in a store.
 func (d Directory) In(store storage.Storage) records.Series {
@@ -42,19 +43,19 @@ func Directories(ctx context.Context, store storage.Storage) ([]Directory, error
 	if err != nil {
 		return nil, err
 	}
-	var parents []Directory
+	var enclosing []Directory
 	for _, namespace := range namespaces {
 		ids, err := subdirectories(ctx, store, namespace)
 		if err != nil {
 			return nil, err
 		}
 		for _, id := range ids {
-			parents = append(parents, Directory{Namespace: namespace, ID: id})
+			enclosing = append(enclosing, Directory{Namespace: namespace, ID: id})
 		}
 	}
 	findWriters := func(ctx context.Context, d Directory) ([]string, error) { return d.In(store).RecoveredWriters(ctx) }
 	var all []Directory
-	for d, writers := range Each(ctx, parents, findWriters) {
+	for d, writers := range Each(ctx, enclosing, findWriters) {
 		if writers.Err != nil {
 			return nil, writers.Err
 		}
@@ -113,6 +114,18 @@ func BestRecord(ctx context.Context, series records.Series) (records.Record, err
 		return records.Record{}, err
 	}
 	return older, headErr
+}
+
+// FindBases locates the base layers of a directory with this head. If the head of a fork's parent is damaged, an older
+// record serves as well, because a pinned checkpoint never changes. Errors: those of checkpoints.FindBases.
+func FindBases(ctx context.Context, series records.Series, head records.Record) (checkpoints.Bases, error) {
+	return checkpoints.FindBasesWith(series, head, func(parent records.Series) (records.Record, error) {
+		r, err := BestRecord(ctx, parent)
+		if r.Number > 0 {
+			return r, nil
+		}
+		return r, err
+	})
 }
 
 // ReadOnly returns a view of a storage that refuses every change.

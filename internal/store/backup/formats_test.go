@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
@@ -172,7 +173,7 @@ func mountOverlay(t *testing.T, disk, lower string) (mount, upper string) {
 }
 
 // writeFixture stores a retained snapshot of a repository, a workspace on it with a note, a rewind and recovered changes,
-// and a tombstone. Together they use every part of the format.
+// two forks and a tombstone. Together they use every part of the format.
 func writeFixture(t *testing.T, fixture string) {
 	shellIn(t, fixture, "mkdir store")
 	store := storage.Local(fixture + "/store")
@@ -206,6 +207,7 @@ func writeFixture(t *testing.T, fixture string) {
 	keep(w.dir, first, firstListing)
 	keep(w.dir, w.addNote("turn 1: \"<é>\" \u202e"), firstListing)
 	keep(w.dir, w.rewind(first), firstListing)
+	writeForks(t, w, disk, stack, keep)
 
 	shellIn(t, mount, `mkdir -p odd/empty odd/many; cd odd; echo linked >first; ln first second; ln first ../z; chown 1000:100 first
 		ln -s ../README inside; ln -s /usr/bin/python3 python; mkfifo fifo; touch -d @1 nothing; printf '\365NMD' >magic
@@ -221,16 +223,62 @@ func writeFixture(t *testing.T, fixture string) {
 	check(t, unix.Setxattr(mount+"/odd/text", "user.note", []byte(strings.Repeat("long", 500)), 0))
 	keep(w.dir, w.save(stack), listDir(t, mount))
 
-	w.update(func(r *records.Record) {
-		r.Open(records.Writer{ID: "next"}, w.writer.ID)
-		r.Released = true
-	})
-	w.writer, w.dir.Recovered = w.writer.Recovered(), w.writer.ID
-	_, err = w.writer.Series.Commit(t.Context(), records.Record{Writer: records.Writer{ID: w.writer.ID}})
-	check(t, err)
+	w.supersede()
 	shellIn(t, mount, "rm -r odd; echo late >recovered")
 	keep(w.dir, w.save(stack), listDir(t, mount))
 
 	purged := openWorkspace(t, store, createDirectory(t, store, "purged-id", records.Object{Kind: records.KindWorkspace, Name: "app"}), 0)
 	purged.update(func(r *records.Record) { *r = r.Tombstone() })
+}
+
+// supersede lets another writer take the workspace over, so that w saves recovered changes from now on.
+func (w *workspace) supersede() {
+	w.update(func(r *records.Record) {
+		r.Open(records.Writer{ID: "next"}, w.writer.ID)
+		r.Released = true
+	})
+	w.writer, w.dir.Recovered = w.writer.Recovered(), w.writer.ID
+	_, err := w.writer.Series.Commit(w.t.Context(), records.Record{Writer: records.Writer{ID: w.writer.ID}})
+	check(w.t, err)
+}
+
+// newFork returns the directory of a fork of the newest checkpoint.
+func (w *workspace) newFork(name string) backup.Directory {
+	store := w.writer.Series.Storage
+	d := createDirectory(w.t, store, name+"-id", records.Object{Kind: records.KindWorkspace, Name: name, Owner: "ada", Size: 64 << 20})
+	check(w.t, checkpointstest.Fork(w.t.Context(), w.writer.Series, d.In(store)))
+	return d
+}
+
+// mountFork mounts a fork of the newest checkpoint of w, whose layers are in stack.
+func (w *workspace) mountFork(t *testing.T, name, disk string, stack upperdir.Stack) (_ *workspace, mount string, _ upperdir.Stack) {
+	fork := openWorkspace(t, w.writer.Series.Storage, w.newFork(name), 64<<20)
+	fork.header = w.header
+	opened, err := checkpoints.OpenBases(t.Context(), checkpoints.Ref{Series: fork.writer.Series})
+	check(t, err)
+	defer opened.Close()
+	shellIn(t, disk, "mkdir "+name)
+	stack.Pinned = openDir(t, disk+"/"+name)
+	_, err = upperdir.Restore(t.Context(), *opened.Pinned, stack.Pinned, upperdir.RestoreOptions{SetID: true})
+	check(t, err)
+	mount, upper := mountOverlay(t, disk, stack.Pinned.Path()+":"+stack.Snapshot.Path()+":"+stack.Base.Path())
+	stack.Upper = openDir(t, upper)
+	return fork, mount, stack
+}
+
+// writeForks stores a fork with recovered changes, and a fork of that fork.
+func writeForks(t *testing.T, parent *workspace, disk string, stack upperdir.Stack, keep func(backup.Directory, int64, string)) {
+	fork, mount, stack := parent.mountFork(t, "attempt", disk, stack)
+	shellIn(t, mount, "mv moved lib/again; rm lib/a replaced/b; echo attempt >attempt")
+	keep(fork.dir, fork.save(stack), listDir(t, mount))
+
+	second := fork.newFork("second")
+	origin := fork.writer.Series
+	head, err := checkpoints.CopyStart(t.Context(), checkpoints.Ref{Series: origin}, second.In(origin.Storage))
+	check(t, err)
+	keep(second, head.Newest().Number, listDir(t, mount))
+
+	fork.supersede()
+	shellIn(t, mount, "echo late >recovered")
+	keep(fork.dir, fork.save(stack), listDir(t, mount))
 }

@@ -5,7 +5,7 @@ package backup_test
 import (
 	"bytes"
 	"errors"
-	"strings"
+	"maps"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -112,11 +113,11 @@ func TestASnapshotOfAnyCheckpointHasNothingOfWhatWasDeletedBeforeOrAddedAfter(t 
 			remove: `rm -r src/secret-*; mkdir -p one-dir/sub one-renamed opaque; for f in one-file one-dir/sub/a opaque/one-a src/two-file; do echo $f >$f; done; echo kept >one-renamed/a; echo one- >edited; ln one-file linked`,
 		},
 		{
-			name:   "fork",
+			name:   "second",
 			add:    `echo secret >src/secret-file; echo secret >>edited`,
 			remove: `rm -r src/secret-* one-file linked one-dir opaque; mkdir opaque; mv one-renamed public; echo kept >edited`,
 		},
-		{name: "fork-of-fork", add: `echo secret >secret`, remove: `rm -r secret src/two-file`},
+		{name: "third", add: `echo secret >secret`, remove: `rm -r secret src/two-file`},
 	} {
 		d := createDirectory(t, store, generation.name, records.Object{Kind: records.KindWorkspace, Name: generation.name})
 		if parent.ID != "" {
@@ -146,8 +147,8 @@ func TestASnapshotOfAnyCheckpointHasNothingOfWhatWasDeletedBeforeOrAddedAfter(t 
 		if len(head.Checkpoints) != 1 || head.Newest().Previous != 0 {
 			t.Errorf("the snapshot of the %s has the checkpoints %+v", generation.name, head.Checkpoints)
 		}
-		isFork := strings.HasPrefix(generation.name, "fork")
-		for text, want := range map[string]bool{"kept": true, "secret": false, "one-": !isFork, "two-": generation.name != "fork-of-fork"} {
+		isOrigin := generation.name == "origin"
+		for text, want := range map[string]bool{"kept": true, "secret": false, "one-": isOrigin, "two-": generation.name != "third"} {
 			if holds(t, parent.In(store), text) != want {
 				t.Errorf("whether the snapshot of the %s has %q is not %v", generation.name, text, want)
 			}
@@ -161,5 +162,41 @@ func TestASnapshotOfAnyCheckpointHasNothingOfWhatWasDeletedBeforeOrAddedAfter(t 
 		check(t, err)
 		opened.Close()
 		lower = stack.Snapshot.Path() + ":" + base.Path()
+	}
+}
+
+func TestAForkAndItsSnapshotHaveNothingOfWhatTheParentDeletedBeforeOrAddedAfter(t *testing.T) {
+	store := &storagetest.Memory{}
+	disk := fsfreezetest.Mount(t, "64M").Path()
+	base := files{"README": "kept"}.stack(t)
+	snapshot := files{"secret-file": "secret", "secret-dir/a": "secret", "edited": "secret"}.stack(t)
+	snapshot.Base = base.Upper
+	parent := newWorkspaceOnSnapshot(t, store, base, snapshot, layer.Header{})
+	mount, upper := mountOverlay(t, disk, snapshot.Upper.Path()+":"+base.Upper.Path())
+	stack := upperdir.Stack{Upper: openDir(t, upper), Snapshot: snapshot.Upper, Base: base.Upper}
+	shellIn(t, mount, "echo secret >secret-own; printf inherited >inherited")
+	parent.save(stack)
+	shellIn(t, mount, "rm -r secret-*; printf kept >edited")
+	parent.save(stack)
+	parent.addNote("secret note")
+	fork, forkMount, forkStack := parent.mountFork(t, "fork", disk, stack)
+	shellIn(t, mount, "echo secret >secret-later")
+	parent.save(stack)
+	wantFiles := func(d backup.Directory, want files) {
+		t.Helper()
+		if got, _, err := extract(t, store, d, 0); !maps.Equal(got, want) || err != nil {
+			t.Errorf("%s has %q, %v, want %q", d, got, err, want)
+		}
+	}
+	wantFiles(fork.dir, files{"README": "kept", "edited": "kept", "inherited": "inherited"})
+
+	shellIn(t, forkMount, "rm inherited")
+	fork.save(forkStack)
+	to := createDirectory(t, store, "of-fork", records.Object{Kind: records.KindSnapshot})
+	_, err := checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: fork.writer.Series}, to.In(store), checkpoints.SnapshotOptions{MaxBytes: 1 << 20})
+	check(t, err)
+	wantFiles(to, files{"README": "kept", "edited": "kept"})
+	if holds(t, to.In(store), "secret") || holds(t, to.In(store), "inherited") {
+		t.Error("the snapshot holds the name or the content of a deleted file, or a note")
 	}
 }

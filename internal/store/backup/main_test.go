@@ -150,16 +150,16 @@ func (w *workspace) save(s upperdir.Stack) int64 {
 func newWorkspaceOnSnapshot(t testing.TB, store storage.Storage, git, changes upperdir.Stack, h layer.Header) *workspace {
 	t.Helper()
 	snapshot := createDirectory(t, store, "snapshot-id", records.Object{Kind: records.KindSnapshot, Name: "start", Owner: "ada"})
-	head, err := checkpoints.CreateSnapshot(t.Context(), snapshot.In(store), 64<<20, func(d *checkpoints.Draft) error {
-		d.Base = h.Base
-		if err := d.WriteGit(t.Context(), layerFunc(t, git, h)); err != nil {
-			return err
-		}
-		withGit := h
-		withGit.Git = d.GitRoot()
-		return d.WriteCheckpoint(t.Context(), layerFunc(t, changes, withGit))
-	})
+	source := openWorkspace(t, store, createDirectory(t, store, "source-id", records.Object{Kind: records.KindWorkspace}), 64<<20)
+	source.header = h
+	source.update(func(r *records.Record) { r.Base = h.Base })
+	_, err := source.writer.StoreGit(t.Context(), pack.NoLimit, layerFunc(t, git, h))
 	check(t, err)
+	source.save(changes)
+	from := checkpoints.Ref{Series: source.writer.Series}
+	head, err := checkpoints.Snapshot(t.Context(), from, snapshot.In(store), checkpoints.SnapshotOptions{MaxBytes: pack.NoLimit})
+	check(t, err)
+	check(t, from.Series.Delete(t.Context()))
 	d := createDirectory(t, store, "workspace-id", records.Object{Kind: records.KindWorkspace, Name: "app", Owner: "ada", Size: 64 << 20})
 	_, err = checkpoints.LinkBases(t.Context(), d.In(store), snapshot.In(store), head)
 	check(t, err)
