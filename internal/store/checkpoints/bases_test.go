@@ -40,12 +40,7 @@ func TestABaseSnapshotIsLinkedWhicheverCallFails(t *testing.T) {
 	content := capture(t, someFiles(2, "snapshot"))
 	atEveryCall(t, func(t *testing.T, in *injector) {
 		memory := &storagetest.Memory{}
-		origin := newSeries(t, memory, records.KindSnapshot, "origin")
-		snapshot, err := checkpoints.CreateSnapshot(t.Context(), origin, size, func(d *checkpoints.Draft) error {
-			check(t, d.WriteGit(t.Context(), asLayer(t.Context(), git)))
-			return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), content))
-		})
-		check(t, err)
+		origin, snapshot := newSnapshot(t, memory, git, content)
 		series := newSeries(t, memory, records.KindWorkspace, "app")
 		_, _ = checkpoints.LinkBases(t.Context(), records.Series{Storage: in.intercept(memory), Dir: series.Dir}, origin, snapshot)
 		head, err := checkpoints.LinkBases(t.Context(), series, origin, snapshot)
@@ -54,7 +49,7 @@ func TestABaseSnapshotIsLinkedWhicheverCallFails(t *testing.T) {
 		check(t, series.DeleteStrays(t.Context(), head))
 		check(t, origin.Delete(t.Context()))
 		wantLayer(t, series, head.Git, git)
-		wantLayer(t, series, head.Snapshot, content)
+		wantLayer(t, series, head.Snapshot, content.withGit(t, git.Root))
 		wantNoLeftovers(t, series)
 	})
 }

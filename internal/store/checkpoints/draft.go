@@ -19,27 +19,20 @@ import (
 // cleanupTimeout limits the deletion of a failed snapshot's packs, which also runs after its context has been canceled.
 const cleanupTimeout = 5 * time.Second
 
-// Draft is a snapshot that is being created. Its methods return pack.ErrLimit if it would exceed its limit.
-type Draft struct {
-	// Base is what the snapshot applies to.
-	Base grant.Base
+// draft is a snapshot that is being created. Its methods return pack.ErrLimit if it would exceed its limit.
+type draft struct {
+	SnapshotOptions
+	writer Writer
+	head   records.Record
 
-	writer   Writer
-	head     records.Record
-	maxBytes int64
-
+	base       grant.Base
 	git        records.Layer
 	checkpoint records.Checkpoint
 	packs      []pack.Pack // of the checkpoint
 }
 
-// CreateSnapshot commits what fill adds to a draft as the content of a snapshot's directory, and returns the new head. If
-// the directory is complete already, it returns that head without calling fill. The packs never have more than
-// maxBytes, and are deleted after an error.
-//
-// It holds the directory's lock meanwhile, and takes that from an earlier attempt, which then fails with ErrNotLocked.
-// Other errors: those of fill and of records.Series.Update.
-func CreateSnapshot(ctx context.Context, to records.Series, maxBytes int64, fill func(*Draft) error) (records.Record, error) {
+// trySnapshot makes one attempt. It returns records.ErrConflict if a prune has deleted a pack that it was about to read.
+func trySnapshot(ctx context.Context, from Ref, to records.Series, o SnapshotOptions) (records.Record, error) {
 	to.Session = cmp.Or(to.Session, &records.Session{})
 	w := Writer{Series: to, ID: rand.Text()}
 	head, err := to.Update(ctx, func(r *records.Record) error {
@@ -56,8 +49,8 @@ func CreateSnapshot(ctx context.Context, to records.Series, maxBytes int64, fill
 	if err != nil || head.Newest().Exists() {
 		return head, err
 	}
-	d := &Draft{Base: head.Base, writer: w, head: head, maxBytes: maxBytes}
-	created, err := d.create(ctx, fill)
+	d := &draft{SnapshotOptions: o, writer: w, head: head}
+	created, err := d.create(ctx, from)
 	if err != nil {
 		d.abort(ctx)
 		return records.Record{}, err
@@ -65,15 +58,12 @@ func CreateSnapshot(ctx context.Context, to records.Series, maxBytes int64, fill
 	return created, nil
 }
 
-func (d *Draft) create(ctx context.Context, fill func(*Draft) error) (records.Record, error) {
+func (d *draft) create(ctx context.Context, from Ref) (records.Record, error) {
 	if err := d.writer.Series.DeleteUnused(ctx, d.head); err != nil {
 		return records.Record{}, err
 	}
-	if err := fill(d); err != nil {
+	if err := d.copyFrom(ctx, from); err != nil {
 		return records.Record{}, err
-	}
-	if !d.checkpoint.Exists() {
-		return records.Record{}, errNoTree
 	}
 	if totalsOf(d.packs).Chunks > pack.MaxChunks { // each of the layers that were merged may have had as many
 		return records.Record{}, pack.ErrTooManyChunks
@@ -88,7 +78,7 @@ func (d *Draft) create(ctx context.Context, fill func(*Draft) error) (records.Re
 		}
 		d.checkpoint.Number = r.Number + 1
 		r.Writer = records.Writer{}
-		r.Base = d.Base
+		r.Base = d.base
 		r.Git = d.git
 		r.Checkpoints = []records.Checkpoint{d.checkpoint}
 		r.Packs = d.packs
@@ -97,7 +87,7 @@ func (d *Draft) create(ctx context.Context, fill func(*Draft) error) (records.Re
 }
 
 // abort deletes the draft's packs and gives up the lock. After an error, the next attempt or the purge does that.
-func (d *Draft) abort(ctx context.Context) {
+func (d *draft) abort(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	d.writer.discard(ctx, slices.Concat(d.git.Packs, d.packs), d.head)
@@ -108,48 +98,28 @@ func (d *Draft) abort(ctx context.Context) {
 }
 
 // room returns how many bytes the draft may still add.
-func (d *Draft) room() int64 {
-	return max(d.maxBytes-pack.TotalSize(d.git.Packs)-pack.TotalSize(d.packs), 0)
+func (d *draft) room() int64 {
+	return max(d.MaxBytes-pack.TotalSize(d.git.Packs)-pack.TotalSize(d.packs), 0)
 }
 
-func (d *Draft) checkRoom(bytes int64) error {
+func (d *draft) checkRoom(bytes int64) error {
 	if bytes > d.room() {
-		return fmt.Errorf("%w: it needs more than %d bytes", pack.ErrLimit, d.maxBytes)
+		return fmt.Errorf("%w: it needs more than %d bytes", pack.ErrLimit, d.MaxBytes)
 	}
 	return nil
 }
 
-// GitRoot returns the root of the Git base that the draft has, or zero.
-func (d *Draft) GitRoot() pack.Digest { return d.git.Root }
-
-// WriteGit adds the tree that write stores as the Git base.
-func (d *Draft) WriteGit(ctx context.Context, write LayerFunc) error {
-	git, err := writeLayer(ctx, d.writer.Series, d.head, d.room(), write)
-	if err != nil {
-		return fmt.Errorf("writing the Git base: %w", err)
-	}
-	d.git = git
-	return nil
-}
-
-// LinkGit adds the Git base of another series in the same storage, and reads it to rule out damage. After an error,
-// WriteGit may be tried instead. Errors: *DamageError.
-func (d *Draft) LinkGit(ctx context.Context, from records.Series, git records.Layer) error {
+// linkGit adds the Git base of the source, and reads it to rule out damage. Errors: *DamageError.
+func (d *draft) linkGit(ctx context.Context, from Bases) (err error) {
+	git := from.Head.Git
 	if err := d.checkRoom(pack.TotalSize(git.Packs)); err != nil {
 		return err
 	}
-	if err := checkGit(ctx, from, git); err != nil {
-		return err
+	if err := checkGit(ctx, from.Series, git); err != nil {
+		return from.attribute(err)
 	}
-	linked, err := linkLayer(ctx, from, git, d.writer.Series, d.head)
-	if err != nil {
-		for _, p := range linked.Packs {
-			_ = d.writer.deletePack(ctx, p) // or the purge does
-		}
-		return err
-	}
-	d.git = linked
-	return nil
+	d.git, err = linkLayer(ctx, from.Series, git, d.writer.Series, d.head) // after an error, abort deletes these packs
+	return err
 }
 
 func checkGit(ctx context.Context, series records.Series, git records.Layer) error {
@@ -165,19 +135,6 @@ func checkGit(ctx context.Context, series records.Series, git records.Layer) err
 		return records.ErrConflict
 	}
 	return &DamageError{Object: head.Object, Files: files}
-}
-
-// WriteCheckpoint adds the tree that write stores as the snapshot's checkpoint. It drops the chunks that the tree does
-// not use, such as those of a file that was deleted during the save.
-func (d *Draft) WriteCheckpoint(ctx context.Context, write LayerFunc) error {
-	started := time.Now().UTC()
-	written, err := writeLayer(ctx, d.writer.Series, d.head, d.room(), write)
-	if err != nil {
-		return fmt.Errorf("writing the snapshot: %w", err)
-	}
-	d.packs = written.Packs
-	d.checkpoint = records.Checkpoint{Root: written.Root, SavedAt: started, DiskBytes: written.DiskBytes}
-	return d.gather(ctx, nil, func(int64, int64) error { return nil })
 }
 
 // origin is a set of packs from which a draft takes chunks.
@@ -251,7 +208,7 @@ func (all origins) markUsed(ctx context.Context, root pack.Digest) (bytes int64,
 
 // gather makes the draft's packs hold exactly the chunks of its checkpoint. It prefers those of others, which are open,
 // so that more of their packs can be linked.
-func (d *Draft) gather(ctx context.Context, others origins, progress func(done, total int64) error) error {
+func (d *draft) gather(ctx context.Context, others origins) error {
 	own := origins{{dir: d.writer.Series.Packs(), packs: d.packs}}
 	defer own.close()
 	if err := own.open(ctx); err != nil {
@@ -264,7 +221,7 @@ func (d *Draft) gather(ctx context.Context, others origins, progress func(done, 
 	var done int64
 	advance := func(p portion) error {
 		done += p.usage().Bytes
-		return progress(done, total)
+		return d.Progress(done, total)
 	}
 	for _, p := range own.portions() { // dropping unused chunks makes room for the rest
 		if err := d.trim(ctx, p, advance); err != nil {
@@ -300,7 +257,7 @@ func (p portion) isWhole() bool {
 }
 
 // trim removes the unused chunks from one of the draft's own packs.
-func (d *Draft) trim(ctx context.Context, p portion, advance func(portion) error) error {
+func (d *draft) trim(ctx context.Context, p portion, advance func(portion) error) error {
 	if p.isWhole() {
 		return advance(p)
 	}
@@ -316,7 +273,7 @@ func (d *Draft) trim(ctx context.Context, p portion, advance func(portion) error
 
 // linkWhole links the packs that are intact and used entirely, and returns the other portions. It links a few at a time,
 // soon after it has read them, because a prune may delete them.
-func (d *Draft) linkWhole(ctx context.Context, portions []portion, advance func(portion) error) (rest []portion, _ error) {
+func (d *draft) linkWhole(ctx context.Context, portions []portion, advance func(portion) error) (rest []portion, _ error) {
 	var links []link
 	for _, p := range portions {
 		mayLink, err := d.mayLink(ctx, p)
@@ -344,7 +301,7 @@ func (d *Draft) linkWhole(ctx context.Context, portions []portion, advance func(
 }
 
 // mayLink is false for a damaged pack, because another pack may have intact copies of its chunks.
-func (d *Draft) mayLink(ctx context.Context, p portion) (bool, error) {
+func (d *draft) mayLink(ctx context.Context, p portion) (bool, error) {
 	if !p.isWhole() {
 		return false, nil
 	}
@@ -360,7 +317,7 @@ func (d *Draft) mayLink(ctx context.Context, p portion) (bool, error) {
 
 // rewrite copies the chunks of portions into new packs. They share those, because each small save leaves a pack that is
 // partly used.
-func (d *Draft) rewrite(ctx context.Context, portions []portion, advance func(portion) error) error {
+func (d *draft) rewrite(ctx context.Context, portions []portion, advance func(portion) error) error {
 	options := pack.WriterOptions{NewName: d.head.NewPackName, PackSize: pack.DefaultPackSize, MaxBytes: d.room()}
 	for _, p := range portions { // a huge workspace has larger packs, which keep its record small
 		options.PackSize = max(options.PackSize, p.pack.Size)

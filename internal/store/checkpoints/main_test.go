@@ -94,11 +94,14 @@ func capture(t testing.TB, content files) tree {
 }
 
 // variant returns a tree that differs only in its root chunk.
-func (tr tree) variant(t testing.TB, i int) tree {
+func (tr tree) variant(t testing.TB, i int) tree { return tr.withGit(t, pack.Sum(fmt.Append(nil, i))) }
+
+// withGit returns the tree as a snapshot with this Git base stores it.
+func (tr tree) withGit(t testing.TB, git pack.Digest) tree {
 	t.Helper()
 	other := tree{chunks: tr.chunks.Clone()}
 	var err error
-	other.Result, err = layer.WithGit(t.Context(), other.chunks, layer.Tree{Chunks: tr.chunks, Root: tr.Root}, pack.Sum(fmt.Append(nil, i)))
+	other.Result, err = layer.WithGit(t.Context(), other.chunks, layer.Tree{Chunks: tr.chunks, Root: tr.Root}, git)
 	check(t, err)
 	other.chunks.Delete(tr.Root)
 	return other
@@ -121,16 +124,9 @@ func (tr tree) store(ctx context.Context, to pack.Sink, trusted tree) error {
 	return nil
 }
 
-// asLayer returns a function that stores the trees, and returns the last one.
-func asLayer(ctx context.Context, trees ...tree) checkpoints.LayerFunc {
-	return func(to pack.Sink) (layer.Result, error) {
-		for _, tr := range trees {
-			if err := tr.store(ctx, to, tree{}); err != nil {
-				return layer.Result{}, err
-			}
-		}
-		return trees[len(trees)-1].Result, nil
-	}
+// asLayer returns a function that stores the tree.
+func asLayer(ctx context.Context, tr tree) checkpoints.LayerFunc {
+	return func(to pack.Sink) (layer.Result, error) { return tr.Result, tr.store(ctx, to, tree{}) }
 }
 
 // workspace is a directory of the store, and what a test has tried to save in it.

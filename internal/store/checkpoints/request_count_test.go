@@ -87,7 +87,7 @@ func TestPacksAreLinkedAndDeletedAFewAtATime(t *testing.T) {
 	w := newWorkspace(t)
 	w.saveFull("only")
 	snapshot := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
-	fork := newSeries(t, w.series.Storage, records.KindWorkspace, "fork")
+	next := newSeries(t, w.series.Storage, records.KindWorkspace, "next")
 	want := func(doing string, series records.Series, kind storagetest.Op, action func(records.Series) error) {
 		if calls := inParallel(t, series, kind, action); calls != storage.ParallelCalls {
 			t.Errorf("%s makes %d calls at a time", doing, calls)
@@ -98,11 +98,11 @@ func TestPacksAreLinkedAndDeletedAFewAtATime(t *testing.T) {
 		stored, err = checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: w.series}, to, checkpoints.SnapshotOptions{MaxBytes: size})
 		return err
 	})
-	want("a fork", fork, storagetest.Copy, func(to records.Series) error {
+	want("a base snapshot", next, storagetest.Copy, func(to records.Series) error {
 		_, err := checkpoints.LinkBases(t.Context(), to, snapshot, stored)
 		return err
 	})
-	want("dropping packs", fork, storagetest.Delete, func(series records.Series) error {
+	want("dropping packs", next, storagetest.Delete, func(series records.Series) error {
 		return series.DeleteUnused(t.Context(), records.Record{Number: 2})
 	})
 	want("a purge", snapshot, storagetest.Delete, func(series records.Series) error { return series.DeleteContent(t.Context()) })

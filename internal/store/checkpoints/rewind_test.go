@@ -147,9 +147,9 @@ func TestAWorkspaceThatNoNodeHasGetsItsFirstCheckpointIfItsBaseIsStored(t *testi
 	}
 }
 
-func TestTheEmptyCheckpointOfAForkShowsItsSnapshot(t *testing.T) {
+func TestTheEmptyCheckpointShowsTheBaseSnapshot(t *testing.T) {
 	t.Parallel()
-	w := forked(t)
+	w := onSnapshot(t)
 	w.update(func(r *records.Record) error {
 		r.Object.Size = size
 		r.Checkpoints = nil

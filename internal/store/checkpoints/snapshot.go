@@ -15,8 +15,6 @@ import (
 type SnapshotOptions struct {
 	// MaxBytes limits the snapshot's packs, including those of the Git base and those that it shares with its source.
 	MaxBytes int64
-	// WithoutBase leaves out the Git base.
-	WithoutBase bool
 	// Progress, unless it is nil, is called after each pack with the bytes of the checkpoint. Its error ends the copy.
 	Progress func(done, total int64) error
 	// AdmitMerge, unless it is nil, is called before the layers are merged, which is the step that takes the most memory.
@@ -28,13 +26,16 @@ type SnapshotOptions struct {
 // its base snapshot, and that of a fork with its parent's. It verifies every chunk, links the packs that it uses entirely,
 // and rewrites the others, which hold deleted files. The writers of the source and its parent may save and prune meanwhile.
 //
-// Errors: *DamageError, pack.ErrLimit, layer.ErrTooLarge, and those of [Open] and [CreateSnapshot].
+// It returns the head of the snapshot, at once if that is complete already. It holds that directory's lock meanwhile, and
+// takes it from an earlier attempt, which then fails with ErrNotLocked. After an error, it deletes its packs.
+//
+// Errors: *DamageError, pack.ErrLimit, layer.ErrTooLarge, and those of [Open] and records.Series.Update.
 func Snapshot(ctx context.Context, from Ref, to records.Series, o SnapshotOptions) (created records.Record, err error) {
 	if o.Progress == nil {
 		o.Progress = func(int64, int64) error { return nil }
 	}
 	for range maxAttempts {
-		created, err = CreateSnapshot(ctx, to, o.MaxBytes, func(d *Draft) error { return d.copyFrom(ctx, from, o) })
+		created, err = trySnapshot(ctx, from, to, o)
 		if !errors.Is(err, records.ErrConflict) {
 			break
 		}
@@ -43,20 +44,17 @@ func Snapshot(ctx context.Context, from Ref, to records.Series, o SnapshotOption
 	return created, err
 }
 
-// copyFrom returns records.ErrConflict if a prune has deleted a pack that it was about to read.
-func (d *Draft) copyFrom(ctx context.Context, from Ref, o SnapshotOptions) error {
+func (d *draft) copyFrom(ctx context.Context, from Ref) error {
 	source, err := Open(ctx, from)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	d.Base = source.Head.Base
-	if !o.WithoutBase {
-		if err := d.LinkGit(ctx, source.Bases.Series, source.Bases.Head.Git); err != nil {
-			return explainCopyError(ctx, from, source, err)
-		}
+	d.base = source.Head.Base
+	if err := d.linkGit(ctx, source.Bases); err != nil {
+		return err
 	}
-	return explainCopyError(ctx, from, source, d.copyCheckpoint(ctx, from, source, o))
+	return explainCopyError(ctx, from, source, d.copyCheckpoint(ctx, from, source))
 }
 
 // explainCopyError finds out why a copy of source has lacked data, and returns records.ErrConflict for a prune and a
@@ -87,7 +85,7 @@ func explainInParent(ctx context.Context, b Bases) error {
 	return explainDamage(ctx, Ref{Series: b.Series, Number: b.parent.Checkpoint})
 }
 
-func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o SnapshotOptions) error {
+func (d *draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened) error {
 	bases := source.Bases
 	others := origins{
 		{dir: from.ownSeries().Packs(), packs: source.Record.Packs},
@@ -98,7 +96,7 @@ func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o 
 	if err := others.open(ctx); err != nil {
 		return err
 	}
-	tree, err := d.merge(ctx, source.Content, others, o)
+	tree, err := d.merge(ctx, source.Content, others)
 	if err != nil {
 		return fmt.Errorf("merging the checkpoint with its base layers: %w", err)
 	}
@@ -106,8 +104,8 @@ func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o 
 	if err != nil {
 		return fmt.Errorf("reading the checkpoint's root: %w", err)
 	}
-	if header.Git != d.GitRoot() {
-		withGit, err := d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) { return layer.WithGit(ctx, to, tree, d.GitRoot()) })
+	if header.Git != d.git.Root {
+		withGit, err := d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) { return layer.WithGit(ctx, to, tree, d.git.Root) })
 		if err != nil {
 			return fmt.Errorf("writing the snapshot's root: %w", err)
 		}
@@ -118,11 +116,11 @@ func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o 
 	d.checkpoint.SavedAt = source.Checkpoint.SavedAt
 	d.checkpoint.Root = tree.Root
 	d.checkpoint.DiskBytes = header.DiskBytes
-	return d.gather(ctx, others, o.Progress)
+	return d.gather(ctx, others)
 }
 
 // merge returns one tree for all layers of c above its base. It reads them from chunks, whose indexes are in memory already.
-func (d *Draft) merge(ctx context.Context, c layer.Content, chunks pack.Source, o SnapshotOptions) (layer.Tree, error) {
+func (d *draft) merge(ctx context.Context, c layer.Content, chunks pack.Source) (layer.Tree, error) {
 	layers := layer.Content{Changes: layer.Tree{Chunks: chunks, Root: c.Changes.Root}}
 	if c.Pinned == nil && c.Snapshot == nil {
 		return layers.Changes, nil
@@ -134,8 +132,8 @@ func (d *Draft) merge(ctx context.Context, c layer.Content, chunks pack.Source, 
 		layers.Snapshot = &layer.Tree{Chunks: chunks, Root: c.Snapshot.Root}
 	}
 	return d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) {
-		if o.AdmitMerge != nil {
-			release, err := o.AdmitMerge(ctx)
+		if d.AdmitMerge != nil {
+			release, err := d.AdmitMerge(ctx)
 			if err != nil {
 				return layer.Result{}, err
 			}
@@ -146,7 +144,7 @@ func (d *Draft) merge(ctx context.Context, c layer.Content, chunks pack.Source, 
 }
 
 // writeTree adds packs with the chunks that write stores. The tree that it returns can read only those.
-func (d *Draft) writeTree(ctx context.Context, write LayerFunc) (layer.Tree, error) {
+func (d *draft) writeTree(ctx context.Context, write LayerFunc) (layer.Tree, error) {
 	written, err := writeLayer(ctx, d.writer.Series, d.head, d.room(), write)
 	if err != nil {
 		return layer.Tree{}, err

@@ -43,29 +43,46 @@ func holds(series records.Series, chunk []byte) bool {
 	return false
 }
 
-func TestASnapshotOfALiveCopySurvivesAFaultAtEveryCall(t *testing.T) {
+func snapshotTo(t *testing.T, from checkpoints.Ref, to records.Series) (records.Record, error) {
+	return checkpoints.Snapshot(t.Context(), from, to, checkpoints.SnapshotOptions{MaxBytes: size})
+}
+
+// newSnapshot stores a snapshot with a Git base, and deletes the workspace that it was taken of.
+func newSnapshot(t *testing.T, memory *storagetest.Memory, git, content tree) (records.Series, records.Record) {
+	t.Helper()
+	w := open(t, newSeries(t, memory, records.KindWorkspace, "source"))
+	_, err := w.writer.StoreGit(t.Context(), size, asLayer(t.Context(), git))
+	check(t, err)
+	w.save(content)
+	series := newSeries(t, memory, records.KindSnapshot, "origin")
+	head, err := snapshotTo(t, checkpoints.Ref{Series: w.series}, series)
+	check(t, err)
+	check(t, w.series.Delete(t.Context()))
+	return series, head
+}
+
+func TestASnapshotSurvivesAFaultAtEveryCall(t *testing.T) {
 	t.Parallel()
 	content := someFiles(5, "kept")
 	early := capture(t, content.with(files{"secret": noise("secret", fileSize)}))
 	frozen := capture(t, content)
 	git := capture(t, files{"README": noise("readme", fileSize)})
-	fill := func(d *checkpoints.Draft) error {
-		if err := d.WriteGit(t.Context(), asLayer(t.Context(), git)); err != nil {
-			return err
-		}
-		return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), early, frozen))
-	}
+	start := newWorkspace(t)
+	_, err := start.writer.StoreGit(t.Context(), size, asLayer(t.Context(), git))
+	check(t, err)
+	start.save(early, frozen)
+	frozen = frozen.withGit(t, git.Root)
 	atEveryCall(t, func(t *testing.T, in *injector) {
-		series := newSeries(t, &storagetest.Memory{}, records.KindSnapshot, "snapshot")
+		from := checkpoints.Ref{Series: start.clone(t).series}
+		series := newSeries(t, from.Series.Storage, records.KindSnapshot, "snapshot")
 		faulty := records.Series{Storage: in.intercept(series.Storage), Dir: series.Dir}
-		if _, err := checkpoints.CreateSnapshot(t.Context(), faulty, size, fill); err == nil {
+		if _, err := snapshotTo(t, from, faulty); err == nil {
 			wantExactly(t, series, frozen)
 		}
-		head, err := checkpoints.CreateSnapshot(t.Context(), series, size, fill)
+		head, err := snapshotTo(t, from, series)
 		check(t, err)
-		if mayHaveStray := in.arriveLate(); mayHaveStray {
-			check(t, series.DeleteStrays(t.Context(), head))
-		}
+		in.arriveLate() // a late link leaves a stray, on a volume too
+		check(t, series.DeleteStrays(t.Context(), head))
 		wantExactly(t, series, frozen)
 		base, closeBase := checkpoints.OpenLayer(series, head.Git)
 		defer closeBase()
@@ -75,21 +92,20 @@ func TestASnapshotOfALiveCopySurvivesAFaultAtEveryCall(t *testing.T) {
 
 func TestASnapshotIsWrittenOnceAndTheLaterAttemptWins(t *testing.T) {
 	t.Parallel()
-	series := newSeries(t, &storagetest.Memory{}, records.KindSnapshot, "snapshot")
-	earlier := capture(t, someFiles(3, "earlier"))
+	w := newWorkspace(t)
+	series := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
+	earlier := checkpoints.Ref{Series: w.series, Number: w.save(capture(t, someFiles(3, "earlier"))).Newest().Number}
 	later := capture(t, someFiles(3, "later"))
-	fillWith := func(state tree) func(*checkpoints.Draft) error {
-		return func(d *checkpoints.Draft) error { return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), state)) }
+	w.save(later)
+	overtake := func(int64, int64) error {
+		_, err := snapshotTo(t, checkpoints.Ref{Series: w.series}, series)
+		return err
 	}
-	_, err := checkpoints.CreateSnapshot(t.Context(), series, size, func(d *checkpoints.Draft) error {
-		_, err := checkpoints.CreateSnapshot(t.Context(), series, size, fillWith(later))
-		check(t, err)
-		return fillWith(earlier)(d)
-	})
+	_, err := checkpoints.Snapshot(t.Context(), earlier, series, checkpoints.SnapshotOptions{MaxBytes: size, Progress: overtake})
 	if !errors.Is(err, checkpoints.ErrNotLocked) {
 		t.Errorf("the earlier attempt returned %v", err)
 	}
-	_, err = checkpoints.CreateSnapshot(t.Context(), series, size, fillWith(earlier))
+	_, err = snapshotTo(t, earlier, series)
 	check(t, err)
 	wantExactly(t, series, later)
 }
@@ -125,21 +141,15 @@ func TestASnapshotLinksWholePacksAndHoldsNoDeletedFile(t *testing.T) {
 	}
 }
 
-// forked returns a workspace on a snapshot that has a Git base. It has replaced one file of the snapshot.
-func forked(t *testing.T) *workspace {
+// onSnapshot returns a workspace on a snapshot that has a Git base. It has replaced one file of the snapshot.
+func onSnapshot(t *testing.T) *workspace {
 	t.Helper()
 	memory := &storagetest.Memory{}
-	origin := newSeries(t, memory, records.KindSnapshot, "origin")
-	snapshot, err := checkpoints.CreateSnapshot(t.Context(), origin, size, func(d *checkpoints.Draft) error {
-		if err := d.WriteGit(t.Context(), asLayer(t.Context(), capture(t, files{"README": noise("readme", fileSize)}))); err != nil {
-			return err
-		}
-		return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), capture(t, files{"kept": noise("kept", fileSize), "replaced": noise("old", fileSize)})))
-	})
-	check(t, err)
+	git := capture(t, files{"README": noise("readme", fileSize)})
+	origin, snapshot := newSnapshot(t, memory, git, capture(t, files{"kept": noise("kept", fileSize), "replaced": noise("old", fileSize)}))
 	series := newSeries(t, memory, records.KindWorkspace, "app")
 	for range 2 {
-		_, err = checkpoints.LinkBases(t.Context(), series, origin, snapshot)
+		_, err := checkpoints.LinkBases(t.Context(), series, origin, snapshot)
 		check(t, err)
 	}
 	check(t, origin.Delete(t.Context()))
@@ -149,40 +159,49 @@ func forked(t *testing.T) *workspace {
 	return w
 }
 
-func TestASnapshotOfAForkHasItsBases(t *testing.T) {
-	t.Parallel()
-	for _, withoutBase := range []bool{false, true} {
-		w := forked(t)
-		to := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
-		head, err := checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: w.series}, to, checkpoints.SnapshotOptions{MaxBytes: size, WithoutBase: withoutBase})
-		check(t, err)
-		check(t, w.series.Delete(t.Context()))
+// wantFiles requires that files of a checkpoint contain the noise of these seeds.
+func wantFiles(t *testing.T, c layer.Content, seeds map[string]string) {
+	t.Helper()
+	for name, seed := range seeds {
+		var got bytes.Buffer
+		check(t, view.ExportFile(t.Context(), &got, c, name))
+		if !bytes.Equal(got.Bytes(), noise(seed, fileSize)) {
+			t.Errorf("the file %s has other content", name)
+		}
+	}
+}
 
-		opened, err := checkpoints.Open(t.Context(), checkpoints.Ref{Series: to})
-		check(t, err)
-		for name, seed := range map[string]string{"kept": "kept", "replaced": "new"} {
-			var got bytes.Buffer
-			check(t, view.ExportFile(t.Context(), &got, opened.Content, name))
-			if !bytes.Equal(got.Bytes(), noise(seed, fileSize)) {
-				t.Errorf("the file %s has other content", name)
-			}
-		}
-		header, err := layer.ReadHeader(t.Context(), opened.Changes)
-		check(t, err)
-		hasBase := holds(to, noise("readme", fileSize))
-		if hasBase == withoutBase || header.Git != head.Git.Root || head.Snapshot.Exists() {
-			t.Errorf("the snapshot is %+v, with the header %+v", head, header)
-		}
-		if holds(to, noise("old", fileSize)) {
-			t.Error("the snapshot holds the replaced file")
-		}
-		opened.Close()
+func openRef(t *testing.T, ref checkpoints.Ref) *checkpoints.Opened {
+	t.Helper()
+	opened, err := checkpoints.Open(t.Context(), ref)
+	check(t, err)
+	t.Cleanup(opened.Close)
+	return opened
+}
+
+func TestASnapshotContainsTheBasesOfItsWorkspace(t *testing.T) {
+	t.Parallel()
+	w := onSnapshot(t)
+	to := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
+	head, err := snapshotTo(t, checkpoints.Ref{Series: w.series}, to)
+	check(t, err)
+	check(t, w.series.Delete(t.Context()))
+
+	opened := openRef(t, checkpoints.Ref{Series: to})
+	wantFiles(t, opened.Content, map[string]string{"README": "readme", "kept": "kept", "replaced": "new"})
+	header, err := layer.ReadHeader(t.Context(), opened.Changes)
+	check(t, err)
+	if header.Git != head.Git.Root || head.Snapshot.Exists() {
+		t.Errorf("the snapshot is %+v, with the header %+v", head, header)
+	}
+	if holds(to, noise("old", fileSize)) {
+		t.Error("the snapshot holds the replaced file")
 	}
 }
 
 func TestASnapshotOfADamagedWorkspaceFailsAndNamesTheFile(t *testing.T) {
 	t.Parallel()
-	start := forked(t)
+	start := onSnapshot(t)
 	for seed, name := range map[string]string{"new": "replaced", "kept": "kept", "readme": "README"} {
 		w := start.clone(t)
 		damage(t, w.series, noise(seed, fileSize))
