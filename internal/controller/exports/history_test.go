@@ -378,6 +378,10 @@ func (f *fixture) readsWaitForMemory(t *testing.T) {
 		return nil
 	})
 	must(t, err)
+	f.server.Indexes().Bytes = 5 << 20
+	fork, _ := f.fork(t, series) // it reads its parent's indexes
+	wantReason(t, fork.File(t.Context(), io.Discard, "README"), v1alpha1.ReasonExportFailed, "too many chunks")
+
 	f.server.Indexes().Bytes = 8 << 20
 	release, err := f.server.Indexes().Acquire(head)
 	must(t, err)
