@@ -148,7 +148,7 @@ func copyOnWriteCodes() []CodeInfo {
 			Remedy: "Check `kubectl get mountsnapshots`, and give the mount the snapshot's base.",
 		},
 		{
-			Code: CodeSnapshotFailed, Meaning: "The snapshot was not taken; the mount and its changes are unaffected.",
+			Code: CodeSnapshotFailed, Meaning: "The snapshot was not taken; its workspace is unaffected.",
 			Remedy: "Read the message for the cause, then delete the MountSnapshot and create it again.",
 		},
 		{

@@ -23,7 +23,7 @@ type Copy struct {
 	Base    string `json:"base"` // describes the base to people
 	Size    int64  `json:"size"` // in bytes
 	Mounted bool   `json:"mounted"`
-	// SnapshotID is the status.storeID of the MountSnapshot that a fork started from, or "".
+	// SnapshotID is the status.storeID of the MountSnapshot that the copy started from, or "".
 	SnapshotID string `json:"snapshot_id,omitempty"`
 	// Workspace is Mount.Workspace. Such a copy cannot be discarded, and exists until its final save is stored.
 	Workspace string `json:"workspace,omitempty"`

@@ -87,7 +87,7 @@ func (e entry) cleanHistory(m *Mount) (problem string) {
 	case m.Kind != KindGit || m.Mode != CopyOnWrite:
 		return `branch and depth require the kind git and the mode "cow"`
 	case m.Snapshot != "":
-		return "a fork has the branches and the history of its snapshot: omit branch and depth"
+		return "a copy of a snapshot gets its branches and its history: omit branch and depth"
 	case len(branch) > maxBranchBytes || invalidBranch.MatchString(branch):
 		return describeField("branch", branch) + " is not a valid name of a branch, such as main or fix/typo"
 	}

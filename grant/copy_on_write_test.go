@@ -1,7 +1,6 @@
 package grant
 
 import (
-	"maps"
 	"os/exec"
 	"strings"
 	"testing"
@@ -109,17 +108,5 @@ func TestABranchIsValidIfGitAcceptsItAndChangesTheHashAsADepthDoes(t *testing.T)
 	branch.Branch, shallow.Depth = "main", 1
 	if hash := Hash([]Mount{plain}); hash == Hash([]Mount{branch}) || hash == Hash([]Mount{shallow}) {
 		t.Error("the hash omits the branch or the depth")
-	}
-}
-
-func TestInvalidSnapshotRequestsAreDropped(t *testing.T) {
-	got := DecodeSnapshotRequests(`{"good@1":{"target":"app"},"no-uid":{"target":"app"},"a@../2":{"target":"app"},"bad-target@3":{"target":"../app"}}`)
-	if want := (SnapshotRequests{"good@1": {Target: "app"}}); !maps.Equal(got, want) || !maps.Equal(DecodeSnapshotRequests(*got.Encode()), want) {
-		t.Errorf("the requests are %v, want %v", got, want)
-	}
-	for _, malformed := range []string{"", "null", "[]", `{"a@1":1}`} {
-		if DecodeSnapshotRequests(malformed).Encode() != nil || DecodeSnapshotStatuses(malformed).Encode() != nil {
-			t.Errorf("%q is not treated as absent", malformed)
-		}
 	}
 }

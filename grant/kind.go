@@ -58,7 +58,7 @@ type KindInfo struct {
 	CreatesSource    bool   // a missing source directory is created
 	ReadOnly         bool   // the mode ReadWrite is mounted read-only
 	CopyOnWrite      bool   // allows the mode CopyOnWrite, because its content does not change
-	Snapshots        bool   // a copy of it can have snapshots
+	Snapshots        bool   // it can be the base of a workspace, and so of a snapshot
 	Shared           bool   // used by many users, so the default mode is read-only
 	ChartValue       string // the chart value that enables the kind: a bool, or the name of the shared volume's claim
 	NeedsCredentials bool   // the agent must be allowed to read Secrets

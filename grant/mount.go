@@ -65,7 +65,7 @@ type Mount struct {
 	// Snapshot is "NAME@ID@DIGEST" of the MountSnapshot that the mount starts from, or "". See [ObjectRef].
 	Snapshot string
 	// Branch is the branch that a copy of a repository starts on, with its upstream, or "" for a detached HEAD.
-	// Depth limits the copy's history as in git-clone(1); 0 means all. A fork takes both from its Snapshot.
+	// Depth limits the copy's history as in git-clone(1); 0 means all. A Snapshot determines both.
 	Branch string
 	Depth  int
 	// Workspace is "NAME@ID" of the Workspace that keeps the changes beyond the Pod, or "". The other fields name its base.

@@ -45,12 +45,9 @@ type Names struct {
 	Ready  string // the ready annotation, written by the agent
 	Label  string // the label of Pods that have the gateway volume
 
-	Discards string // the annotation with Discards, written by clients and the controller
-	Forks    string // the annotation with the snapshots that the Pod's forks started from; only the controller uses it
-	Charges  string // the annotation with the node disk that each user has in the Pod; only the controller uses it
-
-	SnapshotRequests string // the annotation with SnapshotRequests, written by the controller
-	SnapshotStatus   string // the annotation with SnapshotStatuses, written by the agent
+	Discards  string // the annotation with Discards, written by clients and the controller
+	Snapshots string // the annotation with the snapshots that the Pod's copies started from; only the controller uses it
+	Charges   string // the annotation with the node disk that each user has in the Pod; only the controller uses it
 
 	SaveRequests     string // the annotation with SaveRequests, written by the controller
 	WorkspaceReports string // the annotation with WorkspaceReports, written by the agent
@@ -69,8 +66,7 @@ func NamesFor(prefix string) Names {
 	}
 	base := prefix + "/node-mount-gateway"
 	return Names{
-		Mounts: base + "-mounts", Ready: base + "-ready", Label: base, Discards: base + "-discards", Forks: base + "-forks",
-		SnapshotRequests: base + "-snapshot-requests", SnapshotStatus: base + "-snapshot-status",
+		Mounts: base + "-mounts", Ready: base + "-ready", Label: base, Discards: base + "-discards", Snapshots: base + "-snapshots",
 		SaveRequests: base + "-save-requests", WorkspaceReports: base + "-workspace-reports",
 		HolderProblems: base + "-holder-problems", Reserve: base + "-reserve", Charges: base + "-charges",
 	}

@@ -13,7 +13,7 @@ type ObjectRef struct {
 	// ID is the object's status.storeID, which names its directory in the store. It is not the object's UID: a
 	// later object that adopts the directory has the same ID.
 	ID string
-	// Digest is the MountSnapshot's status.digest, which a fork's content must have. If it is "", a fork
+	// Digest is the MountSnapshot's status.digest, against which the node verifies the content. If it is "", a copy
 	// trusts everyone who can write to the store.
 	Digest string `json:",omitempty"`
 }
@@ -87,93 +87,7 @@ func (b Base) String() string {
 	return b.Source + "@" + b.Revision[:min(len(b.Revision), 12)]
 }
 
-// MaxSnapshotRequests is the maximum number of entries in [SnapshotRequests].
-const MaxSnapshotRequests = 16
-
-// SnapshotRequests is the content of the annotation Names.SnapshotRequests, by "NAME@ID". The controller
-// writes it, and removes an entry once it has the result.
-type SnapshotRequests map[string]SnapshotRequest
-
-// SnapshotRequest names the mount to take a snapshot of.
-type SnapshotRequest struct {
-	Target string `json:"target"`
-	// Copy is the ID of the [Copy] that was mounted at Target at the time of the request. If it is discarded or
-	// unmounted first, the snapshot fails instead of being empty or having another user's files.
-	Copy string `json:"copy"`
-	// MaxBytes, unless it is 0, is the size in the store above which the snapshot fails with [CodeLimitExceeded].
-	MaxBytes int64 `json:"max_bytes,omitempty"`
-	// WithoutBase leaves out the Git base, which only a fork needs.
-	WithoutBase bool `json:"without_base,omitempty"`
-}
-
-// DecodeSnapshotRequests parses the annotation, and drops invalid entries. It returns no requests if the
-// annotation is malformed or has more than [MaxSnapshotRequests] entries.
-func DecodeSnapshotRequests(annotation string) SnapshotRequests {
-	var all SnapshotRequests
-	valid := SnapshotRequests{}
-	if json.Unmarshal([]byte(annotation), &all) != nil || len(all) > MaxSnapshotRequests {
-		return valid
-	}
-	for ref, request := range all {
-		if _, err := ParseObjectRef(ref); err == nil && validTarget(request.Target) {
-			valid[ref] = request
-		}
-	}
-	return valid
-}
-
-// Encode returns the annotation, or nil if there are no requests and it is to be removed.
-func (r SnapshotRequests) Encode() *string { return encodeUnlessEmpty(r) }
-
-// SnapshotStatuses is the content of the annotation Names.SnapshotStatus: the agent's report on each
-// entry of [SnapshotRequests], under the same key.
-type SnapshotStatuses map[string]SnapshotStatus
-
-// SnapshotStatus is the progress or the result of one snapshot.
-type SnapshotStatus struct {
-	// Written and Total are the bytes of the snapshot that are in the store, and its size there. Total
-	// is 0 until the changes have been captured, and an estimate until Digest is set.
-	Written int64 `json:"written,omitempty"`
-	Total   int64 `json:"total,omitempty"`
-	// Digest is "sha256:HEX" of its checkpoint. It is set, with the next three fields, once the snapshot is stored durably.
-	Digest string `json:"digest,omitempty"`
-	Base   Base   `json:"base,omitzero"`
-	// BaseIsStored is true if the snapshot holds its Git base, so that a fork needs no Git server.
-	BaseIsStored bool `json:"base_stored,omitempty"`
-	// DiskBytes is the most that the snapshot's changes take on the disk of a node that has a fork of it.
-	DiskBytes int64 `json:"disk_bytes,omitempty"`
-	// PausedMillis is how long writes to the mount were blocked.
-	PausedMillis int64 `json:"paused_ms,omitempty"`
-	// Code and Message are set if the snapshot has failed. It is not retried, because a later attempt
-	// would capture other content.
-	Code    Code   `json:"code,omitempty"`
-	Message string `json:"message,omitempty"`
-}
-
-// Done reports whether the snapshot is stored or has failed.
-func (s SnapshotStatus) Done() bool { return s.Digest != "" || s.Code != "" }
-
-// DecodeSnapshotStatuses parses the annotation. It returns no statuses if that is malformed.
-func DecodeSnapshotStatuses(annotation string) SnapshotStatuses {
-	var all SnapshotStatuses
-	if json.Unmarshal([]byte(annotation), &all) != nil || all == nil {
-		return SnapshotStatuses{}
-	}
-	return all
-}
-
-// Encode returns the annotation, or nil if there are no statuses and it is to be removed. Each message
-// is truncated to 512 bytes.
-func (s SnapshotStatuses) Encode() *string {
-	short := make(SnapshotStatuses, len(s))
-	for ref, status := range s {
-		status.Message = shortMessage(status.Message)
-		short[ref] = status
-	}
-	return encodeUnlessEmpty(short)
-}
-
-func encodeUnlessEmpty[T ~map[string]SnapshotRequest | ~map[string]SnapshotStatus | SaveRequests | WorkspaceReports | Discards](m T) *string {
+func encodeUnlessEmpty[T SaveRequests | WorkspaceReports | Discards](m T) *string {
 	if len(m) == 0 {
 		return nil
 	}
@@ -199,5 +113,5 @@ func HistoryBudget(size, configured int64) int64 {
 }
 
 // NodeDiskFactor is how many times its size a writable copy can take on its node, besides its base: once for its files,
-// and once for what a save or a snapshot needs meanwhile. A MountPolicy's limits.nodeDisk is charged that much.
+// and once for what a save needs meanwhile. A MountPolicy's limits.nodeDisk is charged that much.
 const NodeDiskFactor = 2

@@ -114,14 +114,12 @@ func TestNamesFollowThePrefix(t *testing.T) {
 		Ready:  "runtime-pools.datalayer.io/node-mount-gateway-ready",
 		Label:  "runtime-pools.datalayer.io/node-mount-gateway",
 
-		SnapshotRequests: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests",
-		SnapshotStatus:   "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status",
 		SaveRequests:     "runtime-pools.datalayer.io/node-mount-gateway-save-requests",
 		WorkspaceReports: "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports",
 
 		Discards:       "runtime-pools.datalayer.io/node-mount-gateway-discards",
 		Charges:        "runtime-pools.datalayer.io/node-mount-gateway-charges",
-		Forks:          "runtime-pools.datalayer.io/node-mount-gateway-forks",
+		Snapshots:      "runtime-pools.datalayer.io/node-mount-gateway-snapshots",
 		HolderProblems: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems",
 		Reserve:        "runtime-pools.datalayer.io/node-mount-gateway-reserve",
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // Grant returns the mount as a grant entry. It neither expands variables nor cleans the entry. Size is 0 if the mount
-// has none. An entry has no field for Bucket.Role and Home.OnlyWithOtherHome. For a fork or a workspace, use
+// has none. An entry has no field for Bucket.Role and Home.OnlyWithOtherHome. For a snapshot or a workspace, use
 // [Mount.FromSnapshot] or [Mount.Resume]: this entry lacks the base, so [grant.Clean] refuses it.
 func (m Mount) Grant() grant.Mount {
 	g := m.source()
@@ -79,7 +79,7 @@ func (m Mount) FromSnapshot(s *MountSnapshot) grant.Mount {
 	}
 	g := m.Grant()
 	g.Snapshot = s.ContentRef()
-	g.Branch, g.Depth = "", 0 // A fork has the branches and the history of its snapshot.
+	g.Branch, g.Depth = "", 0 // A copy gets the branches and the history of its snapshot.
 	if m.Git != nil {
 		g.Secret = cmp.Or(m.Snapshot.SecretName, g.Secret)
 	}

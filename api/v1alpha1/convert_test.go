@@ -63,22 +63,22 @@ func TestEveryKindHasAMember(t *testing.T) {
 	}
 }
 
-func TestAForkTakesItsBaseAndItsSizeFromTheSnapshot(t *testing.T) {
+func TestACopyTakesItsBaseAndItsSizeFromTheSnapshot(t *testing.T) {
 	var s v1alpha1.MountSnapshot
 	s.Name, s.Status.StoreID, s.Status.CopySize = "deps", "1", new(resource.MustParse("1Gi"))
 	s.Status.Base = v1alpha1.BaseOf(grant.Base{Kind: grant.KindGit, Source: "git@a:b", Revision: commit, Depth: 1}, "keys")
 	want := grant.Mount{Kind: "git", Source: "git@a:b", Revision: commit, Target: "t", Mode: "cow", AllowExec: true, Secret: "keys", Size: 1 << 30, Snapshot: "deps@1"}
 	m := parse[v1alpha1.Mount](t, "{target: t, snapshot: {name: deps}}")
 	if got, err := grant.Clean(m.FromSnapshot(&s)); got != want {
-		t.Errorf("the fork is %+v, %v", got, err)
+		t.Errorf("the copy is %+v, %v", got, err)
 	}
 	if _, err := grant.Clean(m.Grant()); err == nil {
-		t.Error("a fork without its base can be granted")
+		t.Error("a copy without its base can be granted")
 	}
 	m = parse[v1alpha1.Mount](t, "{target: t, snapshot: {name: deps, secretName: own}, copyOnWrite: {size: 2Gi}}")
 	want.Secret, want.Size = "own", 2<<30
 	if m.FromSnapshot(&s) != want || !equality.Semantic.DeepEqual(v1alpha1.MountOf(want), m) {
-		t.Errorf("the fork is %+v, and converts back to %+v", m.FromSnapshot(&s), v1alpha1.MountOf(want))
+		t.Errorf("the copy is %+v, and converts back to %+v", m.FromSnapshot(&s), v1alpha1.MountOf(want))
 	}
 }
 

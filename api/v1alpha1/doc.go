@@ -1,7 +1,7 @@
 // Package v1alpha1 defines the custom resources of Node Mounts:
 //
 //   - [MountBinding] mounts directories into running Pods.
-//   - [MountSnapshot] stores the changes in a writable copy, as they were at one moment.
+//   - [MountSnapshot] keeps a checkpoint of a workspace under its own name.
 //   - [Workspace] is a writable copy that outlives its Pod.
 //   - [RetainedData] shows the files of a deleted workspace or snapshot.
 //   - [MountExport] authorizes one download of the changes in a snapshot or a workspace.

@@ -36,7 +36,7 @@ type MountExportList struct {
 	Items []MountExport `json:"items"`
 }
 
-// MountExportSpec names what to read. The policy must allow a fork of the snapshot, or a mount of the workspace.
+// MountExportSpec names what to read. The policy must allow a copy of the snapshot, or a mount of the workspace.
 //
 // +kubebuilder:validation:ExactlyOneOf=snapshotName;workspaceName
 // +kubebuilder:validation:MinProperties=1

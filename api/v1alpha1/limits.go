@@ -20,8 +20,8 @@ type Totals struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Objects int32 `json:"objects,omitempty"`
-	// nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot of each fork. The
-	// second half is for the temporary files of saves and snapshots.
+	// nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot and of the parent's
+	// checkpoint beneath it. The second half is for the temporary files of saves.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless

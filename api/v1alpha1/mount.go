@@ -120,7 +120,7 @@ type Mount struct {
 	//
 	// +optional
 	Empty *EmptySource `json:"empty,omitempty"`
-	// snapshot is a fork: a writable copy that starts from a MountSnapshot, on that snapshot's base.
+	// snapshot is a writable copy that starts from a MountSnapshot, on that snapshot's base.
 	//
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
@@ -158,8 +158,8 @@ type Mount struct {
 // CopyOnWrite configures a writable copy.
 type CopyOnWrite struct {
 	// size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller of
-	// 4Gi and the maxSize of the first policy rule that allows the mount; for a fork, to the size of the copy that its
-	// snapshot was taken of. An existing copy can grow, but does not shrink.
+	// 4Gi and the maxSize of the first policy rule that allows the mount; for a copy of a snapshot, to its
+	// status.copySize. An existing copy can grow, but does not shrink.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -344,9 +344,9 @@ type WorkspaceSource struct {
 	Template *WorkspaceTemplate `json:"template,omitempty"`
 }
 
-// SnapshotSource names the MountSnapshot that a fork starts from.
+// SnapshotSource names the MountSnapshot that a copy or a workspace starts from.
 type SnapshotSource struct {
-	// name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+	// name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
 	// allow a writable copy of the snapshot's base.
 	//
 	// +required

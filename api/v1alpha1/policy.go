@@ -106,7 +106,7 @@ type Pattern = string
 type NamePattern = string
 
 // Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
-// persistentVolumeClaim, image or empty. A fork or a workspace needs a rule for its base.
+// persistentVolumeClaim, image or empty. A snapshot or a workspace needs a rule for its base.
 //
 // Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
 // number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
@@ -413,7 +413,7 @@ func (a Access) UserID() string {
 	return fmt.Sprintf("%x", digest[:16])
 }
 
-// Owns reports whether the object may take a snapshot of a writable copy, or discard it. A copy that was granted
+// Owns reports whether the object may discard a writable copy. A copy that was granted
 // without a user, through the annotation, belongs to the objects that have neither an author nor a user.
 func (a Access) Owns(c grant.Copy) bool {
 	bothAnonymous := c.User == "" && a.UserName() == ""

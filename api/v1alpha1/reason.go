@@ -38,7 +38,6 @@ const (
 	ReasonSnapshotNotFound  = "SnapshotNotFound"
 	ReasonSnapshotRefused   = "SnapshotRefused"
 	ReasonSnapshotFailed    = "SnapshotFailed"
-	ReasonCopyNotFound      = "CopyNotFound"
 	ReasonExportFailed      = "ExportFailed"
 	ReasonFileNotFound      = "FileNotFound"
 	ReasonMountFailed       = "MountFailed"
@@ -114,7 +113,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonWaitingForController, MountPending, nil, "No controller has reported on this version of the object.", "Check that the chart has controller.enabled, and serves this namespace."},
 		{ReasonNoPods, MountPending, nil, "No running Pod that can receive mounts is selected.", "Check the name, and that the Pod runs and was created from a template that is prepared for mounts."},
 		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
-		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the fork starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
+		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the mount starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
 		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace is being created, replaced or grown.", "Wait; `kubectl describe workspace` shows what for."},
 		{ReasonExpiring, MountPending, nil, "The Workspace is being deleted, because its idleTTLSeconds have passed. Its files are retained.", "Mount it with a base or a size, which keeps it or brings it back."},
 		{ReasonStoreUnavailable, MountPending, nil, "The workspace controller cannot read or write the store, so the workspace's status may be outdated.", "Follow the message, or check the shared volume or the store's bucket with `node-mounts verify`."},
@@ -137,15 +136,14 @@ func failureReasons() []ReasonInfo {
 			with("The source does not exist, has no files or escapes the shared volume, or one of its variables has no valid value.", "Correct the source that the message names."),
 		coded(ReasonSecretRefused, grant.CodeSecretRefused).
 			with("The Secret does not exist, may not be used for this Pod, or has credentials that the server rejects.", "Check the Secret's name and keys, and that it has the label "+MountableLabel+"=true or is owned by the Pod."),
-		{ReasonSnapshotNotFound, MountFailed, nil, "The namespace has no MountSnapshot with the name in the fork.", "Correct the name; `kubectl get mountsnapshots` lists them."},
+		{ReasonSnapshotNotFound, MountFailed, nil, "The namespace has no MountSnapshot with the name in the mount.", "Correct the name; `kubectl get mountsnapshots` lists them."},
 		coded(ReasonSnapshotRefused, grant.CodeSnapshotRefused).
-			with("The snapshot that the fork starts from has failed or is damaged.", "Take another snapshot, and fork that."),
+			with("The snapshot that the mount starts from has failed or is damaged.", "Take another snapshot, and start from that."),
 		coded(ReasonSnapshotFailed, grant.CodeSnapshotFailed),
-		{ReasonCopyNotFound, MountFailed, nil, "At the snapshot's target, the Pod mounts no writable copy of git, image or empty that belongs to the snapshot's user.", "Check the target, mount it with copyOnWrite first, and take the snapshot as the same author or user."},
 		{ReasonExportFailed, MountFailed, nil, "A snapshot or a workspace could not be read, compared or exported.", "Remove the cause that the message names, and repeat the call."},
 		{ReasonFileNotFound, MountFailed, nil, "The snapshot or the checkpoint has no such file or directory that its owner could read.", "Choose a path that `node-mounts ls` shows, relative to the mount and without a symlink in it."},
 		{ReasonWorkspaceNotFound, MountFailed, nil, "The namespace has no Workspace with this name.", "Correct the name, or give a base or a size to create it, which also brings back its retained files; `kubectl get workspaces` lists them."},
-		{ReasonWorkspaceConflict, MountFailed, nil, "The Workspace is not as the mount's template describes it, and cannot be corrected, because it may have files.", "Omit the base to continue it, choose another name, or purge it with `node-mounts delete workspace`."},
+		{ReasonWorkspaceConflict, MountFailed, nil, "The Workspace is not as the mount's template describes it, and cannot be corrected, because it may have files.", "Omit the base to continue it, or choose another name. To give it the files of a fork, promote that fork."},
 		{ReasonTerminating, MountFailed, nil, "The Workspace is being deleted, which waits until its Pod's final save is stored. No other Pod gets it.", "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover."},
 		{ReasonAdoptionNotAllowed, MountFailed, nil, "The store has this object's data from an earlier namespace of the same name, or from another cluster. The object waits, neither empty nor adopted.", "Ask a cluster administrator to run `node-mounts retained allow` for the namespace, or to purge that data; or choose another name."},
 		{ReasonRetainedDataConflict, MountFailed, nil, "The retained files of a deleted Workspace with this name and owner have another base, or a service has made them under another policy.", "Use their base and policy to get them back, choose another name, or purge them; `node-mounts retained list` shows them."},

@@ -143,7 +143,7 @@ func TestEveryRuleChecksAQuantityBeforeItParsesIt(t *testing.T) {
 func (s server) storesOnlyDecodableNumbers(t *testing.T) {
 	const name, git = "numbers", `{url: "https://a/b", commit: COMMIT, depth: %s}`
 	write[any](t, s.post(t, "Workspace", name, parse[any](t, "{size: 1Gi}")))
-	write[any](t, s.post(t, "MountSnapshot", name, parse[any](t, "{pod: {name: p}, target: t}")))
+	write[any](t, s.post(t, "MountSnapshot", name, parse[any](t, "{workspace: {name: w}}")))
 	write[any](t, s.post(t, "MountBinding", name, parse[any](t, "{pods: {name: p}, mounts: []}")))
 	write[any](t, s.post(t, "MountPolicy", name, parse[any](t, "{namespaceSelector: {}}")))
 	patch := func(kind, text string, dryRun bool) error {

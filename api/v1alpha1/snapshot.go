@@ -9,16 +9,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// ForForksLabel is on a MountSnapshot that the CLI or a client library has taken of a checkpoint, only to fork it. They
-// purge it when they drop that checkpoint from the history.
-const ForForksLabel = "mounts.datalayer.io/for-forks"
-
-// ForForksSuffix ends the name of such a snapshot. No policy shares a snapshot with such a name: it has the files of a
-// workspace, and another user could take the name once it is purged, while a MountBinding still names it.
-const ForForksSuffix = "--fork"
-
-// MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
-// Pod of the namespace can mount a fork of it. Deleting it does not affect mounted forks, and retains its content.
+// MountSnapshot is a checkpoint of a Workspace, copied out under its own name to share it or to outlive the workspace.
+// Copies and workspaces of the namespace can start from it. Deleting it does not affect those, and retains its content.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -27,7 +19,7 @@ const ForForksSuffix = "--fork"
 // +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
 // +kubebuilder:printcolumn:name=Base,type=string,JSONPath=`.status.base.summary`
 // +kubebuilder:printcolumn:name=Size,type=string,JSONPath=`.status.size`
-// +kubebuilder:printcolumn:name=Pod,type=string,priority=1,JSONPath=`.status.podName`
+// +kubebuilder:printcolumn:name=Workspace,type=string,priority=1,JSONPath=`.spec.workspace.name`
 // +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
@@ -38,7 +30,7 @@ type MountSnapshot struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// spec names the writable copy to take a snapshot of.
+	// spec names the checkpoint to take a snapshot of.
 	//
 	// +required
 	Spec MountSnapshotSpec `json:"spec,omitzero"`
@@ -49,7 +41,7 @@ type MountSnapshot struct {
 	Status MountSnapshotStatus `json:"status,omitzero"`
 }
 
-// Ref returns "NAME@ID", the snapshot's key in [grant.SnapshotRequests].
+// Ref returns "NAME@ID", which identifies the snapshot's directory.
 func (s *MountSnapshot) Ref() string {
 	return grant.ObjectRef{Name: s.Name, ID: s.Status.StoreID}.String()
 }
@@ -96,29 +88,16 @@ type MountSnapshotList struct {
 	Items []MountSnapshot `json:"items"`
 }
 
-// MountSnapshotSpec names the writable copy to take a snapshot of.
+// MountSnapshotSpec names the checkpoint to take a snapshot of.
 //
-// +kubebuilder:validation:XValidation:rule=`has(self.workspace) ? !has(self.pod) && !has(self.target) : has(self.pod) && has(self.target)`,message="either pod and target, or workspace is required"
-// +kubebuilder:validation:XValidation:rule=`!has(self.author) || !has(self.pod) || has(self.pod.uid)`,message="an object with an author needs pod.name and pod.uid, which kubectl get pod NAME -o jsonpath={.metadata.uid} prints",fieldPath=".pod.uid"
-// +kubebuilder:validation:XValidation:rule=`self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace) && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user))`,message="a snapshot is taken once: create another one"
-// +kubebuilder:validation:XValidation:rule=`(has(self.temporary) && self.temporary) == (has(oldSelf.temporary) && oldSelf.temporary)`,message="a snapshot is taken once: create another one",fieldPath=".temporary"
+// +kubebuilder:validation:XValidation:rule=`self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user))`,message="a snapshot is taken once: create another one"
 type MountSnapshotSpec struct {
 	Access `json:",inline"`
 
-	// pod selects a Pod in this namespace that is running or terminating.
+	// workspace names a Workspace, mounted or not. To include the latest changes of a mounted one, request a save first.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
-	// +optional
-	Pod PodRef `json:"pod,omitzero"`
-	// target is the target of a writable copy in that Pod, whose source is git, image, empty, snapshot or workspace.
-	//
-	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
-	// +optional
-	Target Target `json:"target,omitempty"`
-	// workspace names a Workspace, mounted or not, in place of pod and target.
-	//
-	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
-	// +optional
+	// +required
 	Workspace *WorkspaceRef `json:"workspace,omitempty"`
 	// ttlSeconds is how long after its creation the snapshot is deleted and purged. By default it is kept.
 	//
@@ -126,14 +105,9 @@ type MountSnapshotSpec struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	TTLSeconds int32 `json:"ttlSeconds,omitempty"`
-	// temporary is for a snapshot that serves only a diff or an export. It stores no Git base, cannot be forked, and is
-	// purged when it is deleted.
-	//
-	// +optional
-	Temporary bool `json:"temporary,omitzero"`
 }
 
-// WorkspaceRef selects the content of a Workspace. By default that is its present state.
+// WorkspaceRef selects a checkpoint of a Workspace. The default is the newest, after a final save that is under way.
 //
 // +kubebuilder:validation:AtMostOneOf=recovered;checkpoint
 // +kubebuilder:validation:XValidation:rule=`!has(self.digest) || has(self.checkpoint)`,message="requires checkpoint",fieldPath=".digest"
@@ -156,29 +130,6 @@ type WorkspaceRef struct {
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
-}
-
-// PodRef selects one Pod, by exactly one of name and sandboxClaim.
-//
-// +kubebuilder:validation:XValidation:rule=`has(self.name) != has(self.sandboxClaim)`,message="exactly one of name and sandboxClaim is required"
-// +kubebuilder:validation:XValidation:rule=`!has(self.uid) || has(self.name)`,message="uid requires name",fieldPath=".uid"
-// +kubebuilder:validation:MinProperties=1
-type PodRef struct {
-	// name selects the Pod with this name.
-	//
-	// +optional
-	Name ObjectName `json:"name,omitempty"`
-	// uid restricts name to the Pod with this UID.
-	//
-	// +kubebuilder:validation:Type=string
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=64
-	// +optional
-	UID types.UID `json:"uid,omitempty"`
-	// sandboxClaim selects the current Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox).
-	//
-	// +optional
-	SandboxClaim ObjectName `json:"sandboxClaim,omitempty"`
 }
 
 // MountSnapshotStatus is the progress or the result of a snapshot.
@@ -214,26 +165,7 @@ type MountSnapshotStatus struct {
 	//
 	// +optional
 	Check Check `json:"check,omitzero"`
-	// podName is the name of the Pod that the snapshot is taken of.
-	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=253
-	// +optional
-	PodName string `json:"podName,omitempty"`
-	// podUID is the UID of that Pod.
-	//
-	// +kubebuilder:validation:Type=string
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=64
-	// +optional
-	PodUID types.UID `json:"podUID,omitempty"`
-	// copyID is the ID of the writable copy that the snapshot is taken of.
-	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=64
-	// +optional
-	CopyID string `json:"copyID,omitempty"`
-	// copySize is the size of the copy that the snapshot is taken of, and the default size of a fork.
+	// copySize is the size of the workspace that the snapshot is taken of, and the default size of its copies.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -241,7 +173,7 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	CopySize *resource.Quantity `json:"copySize,omitempty"`
-	// base is what the changes apply to, and so the base of a fork.
+	// base is what the changes apply to, and so the base of its copies.
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
@@ -265,7 +197,7 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
-	// diskBytes is the most that the snapshot's changes take on a node. Each fork counts that against limits.nodeDisk.
+	// diskBytes is the most that the snapshot's changes take on a node. Each copy counts that against limits.nodeDisk.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -277,12 +209,6 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:MaxLength=128
 	// +optional
 	Digest string `json:"digest,omitempty"`
-	// pausedMilliseconds is how long writes to the copy were blocked.
-	//
-	// +kubebuilder:validation:Minimum=1
-	// +kubebuilder:validation:Maximum=9007199254740991
-	// +optional
-	PausedMilliseconds int64 `json:"pausedMilliseconds,omitempty"`
 }
 
 // SnapshotBase is the base of a writable copy: one of git, image and empty.

@@ -307,19 +307,14 @@ func (s server) validatesSpecs(t *testing.T) {
 		{binding, `pods: {name: p}, author: {name: ada}, mounts: []`, "spec.pods.uid:"},
 		{binding, `pods: {name: p}, attachments: [{uid: a, kind: files, delivery: mount, source: "{user}", target: a}]`, "spec.attachments[0].source:"},
 		{binding, `pods: {name: p}, attachments: [{uid: a, kind: files, delivery: mail}]`, "spec.attachments[0].delivery:"},
-		{snapshot, `pod: {sandboxClaim: c}, target: a, ttlSeconds: 60`, ""},
-		{snapshot, `pod: {name: p, uid: u}, target: a, author: {name: ada}`, ""},
-		{snapshot, `pod: {name: p, sandboxClaim: c}, target: a`, "spec.pod:"},
-		{snapshot, `pod: {sandboxClaim: c}, target: a, author: {name: ada}`, "spec.pod.uid:"},
-		{snapshot, `pod: {name: p}, target: ../a`, "spec.target:"},
+		{snapshot, `workspace: {name: w}, ttlSeconds: 60`, ""},
 		{mountPolicy, allow + `[{empty: {}, copyOnWrite: {maxSize: 1.5Gi}}, {image: {reference: a}, copyOnWrite: {maxSize: "0"}}]`, ""},
 		{mountPolicy, allow + `[{secret: {name: "$(metadata.labels['example.org/team'])"}}]`, ""},
 		{binding, `pods: {name: p}, mounts: [{target: a, workspace: {name: w}, copyOnWrite: {}}]`, "a Workspace has its own size"},
 		{binding, `pods: {name: p}, mounts: [{target: a, workspace: {name: w}, readOnly: true}]`, "spec.mounts[0].readOnly:"},
 		{snapshot, `workspace: {name: w, recovered: 0123abcd}, author: {name: ada}`, ""},
 		{snapshot, `workspace: {name: w, recovered: ../a}`, "spec.workspace.recovered:"},
-		{snapshot, `workspace: {name: w}, target: a`, "either pod and target"},
-		{snapshot, `pod: {name: p}`, "either pod and target"},
+		{snapshot, `ttlSeconds: 60`, "spec.workspace: Required"},
 		{"Workspace", ``, ""},
 		{"Workspace", `image: {reference: a}, size: 1.5Gi, saveIntervalSeconds: 60, author: {name: ada}`, ""},
 		{"Workspace", `image: {reference: a}, snapshot: {name: s}`, "at most one"},
@@ -392,7 +387,7 @@ func (s server) storesStatus(t *testing.T) {
 	o.Status.UnmountedCopies = slices.Repeat([]v1alpha1.CopyStatus{{ID: "1", Target: "t"}}, grant.MaxCopies)
 	write[v1alpha1.MountBinding](t, putStatus("MountBinding", name, o))
 
-	snapshot := write[v1alpha1.MountSnapshot](t, s.post(t, "MountSnapshot", name, parse[any](t, "{pod: {name: p}, target: t}")))
+	snapshot := write[v1alpha1.MountSnapshot](t, s.post(t, "MountSnapshot", name, parse[any](t, "{workspace: {name: w}}")))
 	if snapshot.Done() || snapshot.ReadyCondition().Message == "" {
 		t.Errorf("a new snapshot has %+v", snapshot.Status)
 	}

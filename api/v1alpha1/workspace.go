@@ -217,8 +217,8 @@ type WorkspaceSpec struct {
 	// +optional
 	Temporary bool `json:"temporary,omitzero"`
 
-	// size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored. It has the same
-	// default as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
+	// size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored, besides
+	// history.budget. It has the same default as a mount's copyOnWrite.size, and may grow, also while it is mounted.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless

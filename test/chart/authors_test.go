@@ -77,7 +77,7 @@ type collection struct {
 
 // spec returns a valid spec for a Pod and an author, if any, with some fields replaced.
 func (o collection) spec(pod, author string, more fields) fields {
-	spec := fields{"policy": "red", "pod": fields{"name": pod, "uid": "1"}, "target": "app"}
+	spec := fields{"policy": "red", "workspace": fields{"name": "work"}}
 	if o.resource == "mountbindings" {
 		spec = fields{"policy": "red", "pods": fields{"name": pod, "uid": "1"}, "mounts": []fields{{"empty": fields{}, "target": "x"}}}
 	}
@@ -161,7 +161,6 @@ func creations(t *testing.T, o collection) {
 	}
 	cases := map[string]creation{
 		"a user's own Pod":               {ada, o.spec("ada", "ada", inGroups("red", "system:authenticated")), ""},
-		"another user's Pod":             {ada, o.spec("bob", "ada", nil), onlyOwnPod},
 		"another user's name":            {ada, o.spec("ada", "bob", nil), falseAuthor},
 		"forged groups":                  {ada, o.spec("ada", "ada", inGroups("red", "system:masters")), falseAuthor},
 		"no author":                      {ada, o.spec("ada", "", nil), needsAuthor},
@@ -182,6 +181,11 @@ func creations(t *testing.T, o collection) {
 		"an administrator":               {user{}, o.spec("ada", "", nil), ""},
 		"an administrator as the author": {user{}, o.spec("ada", "ada", nil), falseAuthor},
 	}
+	var unpinned []fields
+	if o.resource == "mountbindings" {
+		cases["another user's Pod"] = creation{ada, o.spec("bob", "ada", nil), onlyOwnPod}
+		unpinned = []fields{{"pods": fields{"name": "ada"}}, {"pods": fields{"sandboxClaim": "ada"}}, {"pods": fields{"selector": fields{"matchLabels": fields{"a": "b"}}}}}
+	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			verdict(t, o.tryCreate(t, c.who, c.spec), c.refusal)
@@ -194,10 +198,6 @@ func creations(t *testing.T, o collection) {
 	unserved := collection{o.judge, o.resource, "elsewhere"}
 	verdict(t, unserved.tryCreate(t, ada, o.spec("ada", "", nil)), mayNotUse)
 
-	unpinned := []fields{{"pod": fields{"name": "ada"}}, {"pod": fields{"sandboxClaim": "ada"}}}
-	if o.resource == "mountbindings" {
-		unpinned = []fields{{"pods": fields{"name": "ada"}}, {"pods": fields{"sandboxClaim": "ada"}}, {"pods": fields{"selector": fields{"matchLabels": fields{"a": "b"}}}}}
-	}
 	for _, pods := range unpinned {
 		wantInvalid(t, o.tryCreate(t, ada, o.spec("ada", "ada", pods)), "an object with an author needs")
 		verdict(t, o.tryCreate(t, ada, o.spec("ada", "", pods)), needsAuthor)
@@ -318,7 +318,6 @@ func bridgeSecrets(t *testing.T, j *judge) {
 		"a large token":         {func(s *corev1.Secret) { s.Data["mount-token"] = make([]byte, 20_000) }, "too large"},
 		"a finalizer":           {func(s *corev1.Secret) { s.Finalizers = []string{"example.org/x"} }, onlyBridges},
 		"no owner":              {func(s *corev1.Secret) { s.OwnerReferences = nil }, onlyOwned},
-		"another user's Pod":    {func(s *corev1.Secret) { s.OwnerReferences[0] = owner("bob") }, onlyOwned},
 		"a second owner":        {func(s *corev1.Secret) { s.OwnerReferences = append(s.OwnerReferences, owner("bob")) }, onlyOwned},
 		"another kind of owner": {func(s *corev1.Secret) { s.OwnerReferences[0].Kind = "ConfigMap" }, onlyOwned},
 		"an account's token": {func(s *corev1.Secret) {

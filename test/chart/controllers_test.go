@@ -31,7 +31,7 @@ func controllerAccount() user { return serviceAccount(namespace, fullname+"-cont
 
 func controllersPods(t *testing.T, j *judge) {
 	api, p := j.withOwnRights(t, controllerAccount()), j.put(t, runtimes, gatewayPod(), "{}")
-	for _, key := range []string{names.Mounts, names.Discards, names.Forks, names.Charges, names.HolderProblems, datalayer.AttachmentsAnnotation} {
+	for _, key := range []string{names.Mounts, names.Discards, names.Snapshots, names.Charges, names.HolderProblems, datalayer.AttachmentsAnnotation} {
 		verdict(t, dryPatch(t.Context(), api, p.Name, fmt.Sprintf(`{"metadata":{"annotations":{%q:"[]",%q:null}}}`, key, names.Ready)), "")
 	}
 	for _, patch := range []string{

@@ -60,8 +60,8 @@ const (
 	onlyOwnNode       = "may only report on Pods of its own node"
 	onlyPatches       = "may only patch existing Pods"
 
-	mayNotRequest = "only the workspace controller requests snapshots"
-	mayNotReport  = "only the agent of the Pod's node reports on snapshots"
+	mayNotRequest = "only the workspace controller requests saves"
+	mayNotReport  = "only the agent of the Pod's node reports on workspaces"
 	onlyRequests  = "of an existing Pod and nothing else"
 )
 
@@ -98,7 +98,7 @@ func requests() []request {
 		{"a companion discards", tenant, annotations(names.Discards, `[]`), "it deletes writable copies"},
 		{"a companion discards through the status", tenant, annotations(names.Discards, `[]`).through("status"), "it deletes writable copies"},
 		{"a companion forges charges", tenant, annotations(names.Charges, `{}`), "counts against users' limits"},
-		{"a companion forges a fork", tenant, annotations(names.Forks, `[]`), "which snapshots the Pod may fork"},
+		{"a companion forges the record of a snapshot", tenant, annotations(names.Snapshots, `[]`), "which snapshots the Pod may copy"},
 		{"an administrator discards", admin, annotations(names.Discards, `[]`), ""},
 		{"a stranger discards", stranger, annotations(names.Discards, `[]`), "it deletes writable copies"},
 		{"a kubelet discards through the status", kubelet, annotations(names.Discards, `[]`).through("status"), "it deletes writable copies"},
@@ -147,7 +147,7 @@ func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	t.Run("only writers grant, and only the node's agent writes the status", func(t *testing.T) { patches(t, j) })
 	t.Run("a Pod cannot be created with a grant", func(t *testing.T) { grantsAtCreation(t, j) })
 	t.Run("subresources and Bindings cannot grant", func(t *testing.T) { grantsByTheSideDoors(t, j) })
-	t.Run("only the workspace controller requests snapshots, and only the node's agent reports", func(t *testing.T) { snapshotAnnotations(t, j) })
+	t.Run("only the workspace controller requests saves, and only the node's agent reports", func(t *testing.T) { saveAnnotations(t, j) })
 	t.Run("a sandbox's account touches no agent", func(t *testing.T) { agentsAreNotTouched(t, j) })
 	agentSandbox(t, j)
 	t.Run("the pools pass Pod Security and the policy for GKE", func(t *testing.T) { poolsPassStrictAdmission(t, j) })

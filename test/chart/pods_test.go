@@ -356,7 +356,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
 	t.Parallel()
 	expected := map[string][]string{"grants": {onlyController, onlyOwnAnnotations}, "pods": {"the runtime class "}}
-	for _, r := range slices.Concat(requests(), snapshotRequests()) {
+	for _, r := range slices.Concat(requests(), saveRequests()) {
 		expected["grants"] = append(expected["grants"], r.refusal)
 	}
 	for _, s := range shapes() {

@@ -51,8 +51,6 @@ func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 		account + "-workspaces: delete workspaces.mounts.datalayer.io in " + runtimes,
 		account + "-workspaces: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io workspaces.mounts.datalayer.io] in all namespaces",
 		account + "-workspaces: get mountpolicies.mounts.datalayer.io in all namespaces",
-		account + "-workspaces: get sandboxclaims.extensions.agents.x-k8s.io in " + runtimes,
-		account + "-workspaces: get sandboxes.agents.x-k8s.io in " + runtimes,
 		account + "-workspaces: get,list,watch namespaces in all namespaces",
 		account + "-workspaces: get,list,watch nodes in all namespaces",
 		account + "-workspaces: get,list,watch,create,update,patch,delete retaineddata.mounts.datalayer.io in all namespaces",
@@ -70,25 +68,14 @@ func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	}
 }
 
-// snapshotRequests are patches of a Pod that has both annotations of snapshots.
-func snapshotRequests() []request {
+// saveRequests are patches of a Pod that has both annotations of saves.
+func saveRequests() []request {
 	controller, writer := serviceAccount(namespace, fullname+"-workspaces", nodeTwo), serviceAccount("ops", "operator", "")
 	tenant, agent := serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne), agentOn(nodeOne)
-	ask, report := annotations(names.SnapshotRequests, "new"), annotations(names.SnapshotStatus, "new")
-	askForSave, reportWorkspace := annotations(names.SaveRequests, "new"), annotations(names.WorkspaceReports, "new")
-	const mayNotRequestSave, mayNotReportWorkspace = "only the workspace controller requests saves", "only the agent of the Pod's node reports on workspaces"
+	ask, report := annotations(names.SaveRequests, "new"), annotations(names.WorkspaceReports, "new")
 	return []request{
-		{"the workspace controller requests a save", controller, askForSave, ""},
-		{"a writer requests a save", writer, askForSave, mayNotRequestSave},
-		{"a companion requests a save through the status", tenant, askForSave.through("status"), mayNotRequestSave},
-		{"the agent requests a save", agent, askForSave, mayNotRequestSave},
-		{"the agent reports on a workspace", agent, reportWorkspace, ""},
-		{"another node's agent reports on a workspace", agentOn(nodeTwo), reportWorkspace, onlyOwnNode},
-		{"the workspace controller reports on a workspace", controller, reportWorkspace, mayNotReportWorkspace},
-		{"a writer reports on a workspace", writer, reportWorkspace, mayNotReportWorkspace},
-		{"a companion reports on a workspace", tenant, reportWorkspace, mayNotReportWorkspace},
 		{"the workspace controller requests", controller, ask, ""},
-		{"the workspace controller removes its requests", controller, annotations(names.SnapshotRequests, nil), ""},
+		{"the workspace controller removes its requests", controller, annotations(names.SaveRequests, nil), ""},
 		{"the workspace controller reports", controller, report, mayNotReport},
 		{"the workspace controller grants", controller, annotations(names.Mounts, "[]"), mayNotGrant},
 		{"the workspace controller annotates", controller, annotations("example.org/note", "x"), onlyRequests},
@@ -97,29 +84,31 @@ func snapshotRequests() []request {
 		{"the workspace controller requests through the status", controller, ask.through("status"), onlyRequests},
 		{"an account of that name elsewhere requests", serviceAccount(runtimes, fullname+"-workspaces", ""), ask, mayNotRequest},
 		{"an administrator requests", user{}, ask, mayNotRequest},
-		{"a writer removes the requests", writer, annotations(names.SnapshotRequests, nil), ""},
+		{"a writer requests", writer, ask, mayNotRequest},
+		{"a writer removes the requests", writer, annotations(names.SaveRequests, nil), mayNotRequest},
+		{"a companion reports", tenant, report, mayNotReport},
 		{"a writer reports", writer, report, mayNotReport},
 		{"a companion requests through the status", tenant, ask.through("status"), mayNotRequest},
-		{"a companion removes the requests", tenant, annotations(names.SnapshotRequests, nil), mayNotRequest},
-		{"a companion removes the report", tenant, annotations(names.SnapshotStatus, nil), mayNotReport},
+		{"a companion removes the requests", tenant, annotations(names.SaveRequests, nil), mayNotRequest},
+		{"a companion removes the report", tenant, annotations(names.WorkspaceReports, nil), mayNotReport},
 		{"the agent reports", agent, report, ""},
-		{"the agent removes its report", agent, annotations(names.SnapshotStatus, nil), ""},
+		{"the agent removes its report", agent, annotations(names.WorkspaceReports, nil), ""},
 		{"the agent requests", agent, ask, mayNotRequest},
 		{"another node's agent reports", agentOn(nodeTwo), report, onlyOwnNode},
 	}
 }
 
-func snapshotAnnotations(t *testing.T, j *judge) {
+func saveAnnotations(t *testing.T, j *judge) {
 	controller, writer, agent := serviceAccount(namespace, fullname+"-workspaces", ""), serviceAccount("ops", "operator", ""), agentOn(nodeOne)
-	for _, r := range snapshotRequests() {
+	for _, r := range saveRequests() {
 		t.Run(r.what, func(t *testing.T) {
 			p := j.put(t, runtimes, gatewayPod(), "")
-			ok(t, j.patch(t.Context(), j.as(t, controller), p, annotations(names.SnapshotRequests, "old")))
-			ok(t, j.patch(t.Context(), j.as(t, agent), p, annotations(names.SnapshotStatus, "old")))
+			ok(t, j.patch(t.Context(), j.as(t, controller), p, annotations(names.SaveRequests, "old")))
+			ok(t, j.patch(t.Context(), j.as(t, agent), p, annotations(names.WorkspaceReports, "old")))
 			verdict(t, j.patch(t.Context(), j.as(t, r.who), p, r.patch), r.refusal)
 		})
 	}
-	for key, refusal := range map[string]string{names.SnapshotRequests: mayNotRequest, names.SnapshotStatus: mayNotReport, names.SaveRequests: "requests saves", names.WorkspaceReports: "reports on workspaces"} {
+	for key, refusal := range map[string]string{names.SaveRequests: mayNotRequest, names.WorkspaceReports: mayNotReport} {
 		p := gatewayPod()
 		p.Spec.NodeName = ""
 		p = j.put(t, runtimes, p, "")

@@ -16,13 +16,12 @@ import (
 
 func workspaceAuthors(t *testing.T, o collection) {
 	ada, snapshots := member("ada"), collection{o.judge, "mountsnapshots", runtimes}
-	ofWorkspace := fields{"pod": nil, "target": nil, "workspace": fields{"name": "adas"}}
-	for c, more := range map[collection]fields{o: nil, snapshots: ofWorkspace} {
-		verdict(t, c.tryCreate(t, member("cy"), c.spec("", "cy", more)), "") // who has no Pod
-		verdict(t, c.tryCreate(t, ada, c.spec("", "bob", more)), falseAuthor)
-		verdict(t, c.tryCreate(t, ada, c.spec("", "", more)), needsAuthor)
-		verdict(t, c.tryCreate(t, user{name: "ada"}, c.spec("", "ada", more)), mayNotUse)
-		verdict(t, c.tryCreate(t, user{name: "hub"}, c.spec("", "ada", more)), falseAuthor)
+	for _, c := range []collection{o, snapshots} {
+		verdict(t, c.tryCreate(t, member("cy"), c.spec("", "cy", nil)), "") // who has no Pod
+		verdict(t, c.tryCreate(t, ada, c.spec("", "bob", nil)), falseAuthor)
+		verdict(t, c.tryCreate(t, ada, c.spec("", "", nil)), needsAuthor)
+		verdict(t, c.tryCreate(t, user{name: "ada"}, c.spec("", "ada", nil)), mayNotUse)
+		verdict(t, c.tryCreate(t, user{name: "hub"}, c.spec("", "ada", nil)), falseAuthor)
 	}
 	o.add(t, ada, "adas", o.spec("", "ada", nil))
 	o.add(t, user{name: "hub"}, "hubs", o.spec("", "", fields{"policy": "hub", "user": "ada"}))

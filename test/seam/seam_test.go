@@ -161,10 +161,10 @@ func repositories(t *testing.T) []crossing {
 		},
 		{
 			grant.Mount{
-				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "fork", Mode: grant.CopyOnWrite, Revision: commit,
+				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "from-snapshot", Mode: grant.CopyOnWrite, Revision: commit,
 				Owner: "2000:50", Size: 1e9, Snapshot: "deps@0a-1", User: "ada",
 			},
-			"fork",
+			"from-snapshot",
 			plan.Identity{
 				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "cow", Revision: commit,
 				Owner: "2000:50", Size: 954 << 20, Snapshot: "deps@0a-1", User: "ada",

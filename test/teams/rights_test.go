@@ -68,7 +68,7 @@ func namespaceOwner(t *testing.T, c *cluster) {
 	for what, err := range map[string]error{
 		"change the user of the hub's object": api.Patch(t.Context(), hubs.DeepCopy(), mergePatch(`{"spec": {"user": "cy"}}`)),
 		"write a grant":                       api.Status().Patch(t.Context(), p.DeepCopy(), annotate(grant.NamesFor("").Mounts)),
-		"record a copy of a snapshot":         api.Status().Patch(t.Context(), p.DeepCopy(), annotate(grant.NamesFor("").Forks)),
+		"record a copy of a snapshot":         api.Status().Patch(t.Context(), p.DeepCopy(), annotate(grant.NamesFor("").Snapshots)),
 	} {
 		if !isDenied(err) {
 			t.Errorf("the owner may %s: %v", what, err)

@@ -318,8 +318,8 @@ spec:
                         size:
                           description: |-
                             size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller of
-                            4Gi and the maxSize of the first policy rule that allows the mount; for a fork, to the size of the copy that its
-                            snapshot was taken of. An existing copy can grow, but does not shrink.
+                            4Gi and the maxSize of the first policy rule that allows the mount; for a copy of a snapshot, to its
+                            status.copySize. An existing copy can grow, but does not shrink.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
@@ -623,12 +623,12 @@ spec:
                       - path
                       type: object
                     snapshot:
-                      description: 'snapshot is a fork: a writable copy that starts
-                        from a MountSnapshot, on that snapshot''s base.'
+                      description: snapshot is a writable copy that starts from a
+                        MountSnapshot, on that snapshot's base.
                       properties:
                         name:
                           description: |-
-                            name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                            name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
                             allow a writable copy of the snapshot's base.
                           maxLength: 253
                           minLength: 1
@@ -913,7 +913,7 @@ spec:
                               properties:
                                 name:
                                   description: |-
-                                    name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                                    name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
                                     allow a writable copy of the snapshot's base.
                                   maxLength: 253
                                   minLength: 1

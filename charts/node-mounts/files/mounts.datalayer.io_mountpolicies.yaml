@@ -69,7 +69,7 @@ spec:
                 items:
                   description: |-
                     Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
-                    persistentVolumeClaim, image or empty. A fork or a workspace needs a rule for its base.
+                    persistentVolumeClaim, image or empty. A snapshot or a workspace needs a rule for its base.
 
                     Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
                     number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
@@ -446,8 +446,8 @@ spec:
                     type: integer
                   nodeDisk:
                     description: |-
-                      nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot of each fork. The
-                      second half is for the temporary files of saves and snapshots.
+                      nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot and of the parent's
+                      checkpoint beneath it. The second half is for the temporary files of saves.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:

@@ -29,8 +29,8 @@ spec:
     - jsonPath: .status.size
       name: Size
       type: string
-    - jsonPath: .status.podName
-      name: Pod
+    - jsonPath: .spec.workspace.name
+      name: Workspace
       priority: 1
       type: string
     - jsonPath: .status.conditions[?(@.type=="Damaged")].status
@@ -48,8 +48,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
-          Pod of the namespace can mount a fork of it. Deleting it does not affect mounted forks, and retains its content.
+          MountSnapshot is a checkpoint of a Workspace, copied out under its own name to share it or to outlive the workspace.
+          Copies and workspaces of the namespace can start from it. Deleting it does not affect those, and retains its content.
         properties:
           apiVersion:
             description: |-
@@ -69,7 +69,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: spec names the writable copy to take a snapshot of.
+            description: spec names the checkpoint to take a snapshot of.
             properties:
               author:
                 description: |-
@@ -93,44 +93,6 @@ spec:
                 required:
                 - name
                 type: object
-              pod:
-                description: pod selects a Pod in this namespace that is running or
-                  terminating.
-                minProperties: 1
-                properties:
-                  name:
-                    description: name selects the Pod with this name.
-                    maxLength: 253
-                    minLength: 1
-                    type: string
-                    x-kubernetes-validations:
-                    - message: 'must be the name of an object: lower-case letters,
-                        digits, ''-'' and ''.'''
-                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
-                  sandboxClaim:
-                    description: sandboxClaim selects the current Pod of this SandboxClaim
-                      (kubernetes-sigs/agent-sandbox).
-                    maxLength: 253
-                    minLength: 1
-                    type: string
-                    x-kubernetes-validations:
-                    - message: 'must be the name of an object: lower-case letters,
-                        digits, ''-'' and ''.'''
-                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
-                  uid:
-                    description: uid restricts name to the Pod with this UID.
-                    maxLength: 64
-                    minLength: 1
-                    type: string
-                type: object
-                x-kubernetes-validations:
-                - message: 'a snapshot is taken once: create another one'
-                  rule: self == oldSelf
-                - message: exactly one of name and sandboxClaim is required
-                  rule: has(self.name) != has(self.sandboxClaim)
-                - fieldPath: .uid
-                  message: uid requires name
-                  rule: '!has(self.uid) || has(self.name)'
               policy:
                 default: default
                 description: |-
@@ -139,24 +101,6 @@ spec:
                 maxLength: 253
                 minLength: 1
                 type: string
-              target:
-                description: target is the target of a writable copy in that Pod,
-                  whose source is git, image, empty, snapshot or workspace.
-                maxLength: 383
-                minLength: 1
-                type: string
-                x-kubernetes-validations:
-                - message: 'a snapshot is taken once: create another one'
-                  rule: self == oldSelf
-                - message: must be one to three names separated by slashes, each of
-                    at most 127 letters, digits, '.', '_' and '-', and not starting
-                    with '.' or '-'
-                  rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
-              temporary:
-                description: |-
-                  temporary is for a snapshot that serves only a diff or an export. It stores no Git base, cannot be forked, and is
-                  purged when it is deleted.
-                type: boolean
               ttlSeconds:
                 description: ttlSeconds is how long after its creation the snapshot
                   is deleted and purged. By default it is kept.
@@ -171,8 +115,8 @@ spec:
                 minLength: 1
                 type: string
               workspace:
-                description: workspace names a Workspace, mounted or not, in place
-                  of pod and target.
+                description: workspace names a Workspace, mounted or not. To include
+                  the latest changes of a mounted one, request a save first.
                 properties:
                   checkpoint:
                     description: checkpoint is the number of a kept checkpoint.
@@ -215,23 +159,13 @@ spec:
                 - message: at most one of the fields in [recovered checkpoint] may
                     be set
                   rule: (has(self.recovered)?1:0)+(has(self.checkpoint)?1:0) <= 1
+            required:
+            - workspace
             type: object
             x-kubernetes-validations:
-            - message: either pod and target, or workspace is required
-              rule: 'has(self.workspace) ? !has(self.pod) && !has(self.target) : has(self.pod)
-                && has(self.target)'
-            - fieldPath: .pod.uid
-              message: an object with an author needs pod.name and pod.uid, which
-                kubectl get pod NAME -o jsonpath={.metadata.uid} prints
-              rule: '!has(self.author) || !has(self.pod) || has(self.pod.uid)'
             - message: 'a snapshot is taken once: create another one'
-              rule: 'self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace)
-                && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
-                : !has(oldSelf.user))'
-            - fieldPath: .temporary
-              message: 'a snapshot is taken once: create another one'
-              rule: (has(self.temporary) && self.temporary) == (has(oldSelf.temporary)
-                && oldSelf.temporary)
+              rule: 'self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user)
+                && self.user == oldSelf.user : !has(oldSelf.user))'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
@@ -256,7 +190,7 @@ spec:
                 type: boolean
               base:
                 description: base is what the changes apply to, and so the base of
-                  a fork.
+                  its copies.
                 properties:
                   empty:
                     description: empty is the base of a scratch directory.
@@ -454,15 +388,9 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              copyID:
-                description: copyID is the ID of the writable copy that the snapshot
-                  is taken of.
-                maxLength: 64
-                minLength: 1
-                type: string
               copySize:
-                description: copySize is the size of the copy that the snapshot is
-                  taken of, and the default size of a fork.
+                description: copySize is the size of the workspace that the snapshot
+                  is taken of, and the default size of its copies.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -473,7 +401,7 @@ spec:
                 type: string
               diskBytes:
                 description: diskBytes is the most that the snapshot's changes take
-                  on a node. Each fork counts that against limits.nodeDisk.
+                  on a node. Each copy counts that against limits.nodeDisk.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -482,24 +410,6 @@ spec:
                 description: |-
                   objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
                   as from a backup, is ignored.
-                maxLength: 64
-                minLength: 1
-                type: string
-              pausedMilliseconds:
-                description: pausedMilliseconds is how long writes to the copy were
-                  blocked.
-                format: int64
-                maximum: 9007199254740991
-                minimum: 1
-                type: integer
-              podName:
-                description: podName is the name of the Pod that the snapshot is taken
-                  of.
-                maxLength: 253
-                minLength: 1
-                type: string
-              podUID:
-                description: podUID is the UID of that Pod.
                 maxLength: 64
                 minLength: 1
                 type: string

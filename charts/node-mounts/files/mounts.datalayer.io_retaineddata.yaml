@@ -347,7 +347,7 @@ spec:
                     properties:
                       name:
                         description: |-
-                          name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                          name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
                           allow a writable copy of the snapshot's base.
                         maxLength: 253
                         minLength: 1

@@ -513,8 +513,8 @@ spec:
                 type: integer
               size:
                 description: |-
-                  size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored. It has the same
-                  default as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
+                  size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored, besides
+                  history.budget. It has the same default as a mount's copyOnWrite.size, and may grow, also while it is mounted.
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
@@ -527,7 +527,7 @@ spec:
                 properties:
                   name:
                     description: |-
-                      name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                      name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
                       allow a writable copy of the snapshot's base.
                     maxLength: 253
                     minLength: 1

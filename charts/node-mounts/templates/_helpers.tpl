@@ -185,10 +185,8 @@ mounts.datalayer.io/release-namespace: {{ .Release.Namespace | quote }}
 {{- define "node-mounts.grant" -}}{{ include "node-mounts.label" . }}-mounts{{- end -}}
 {{- define "node-mounts.ready" -}}{{ include "node-mounts.label" . }}-ready{{- end -}}
 {{- define "node-mounts.discards" -}}{{ include "node-mounts.label" . }}-discards{{- end -}}
-{{- define "node-mounts.forks" -}}{{ include "node-mounts.label" . }}-forks{{- end -}}
+{{- define "node-mounts.snapshots" -}}{{ include "node-mounts.label" . }}-snapshots{{- end -}}
 {{- define "node-mounts.charges" -}}{{ include "node-mounts.label" . }}-charges{{- end -}}
-{{- define "node-mounts.snapshotRequests" -}}{{ include "node-mounts.label" . }}-snapshot-requests{{- end -}}
-{{- define "node-mounts.snapshotStatus" -}}{{ include "node-mounts.label" . }}-snapshot-status{{- end -}}
 {{- define "node-mounts.saveRequests" -}}{{ include "node-mounts.label" . }}-save-requests{{- end -}}
 {{- define "node-mounts.workspaceReports" -}}{{ include "node-mounts.label" . }}-workspace-reports{{- end -}}
 {{- define "node-mounts.holderProblems" -}}{{ include "node-mounts.label" . }}-holder-problems{{- end -}}
@@ -264,7 +262,7 @@ true
 
 {{- /*
 The agent's peak memory in bytes with N concurrent git fetches. Takes `list . N`. Each fetch runs up to
-four git processes, in addition to the agent's own 512Mi, and 128Mi for copy-on-write mounts and snapshots.
+four git processes, in addition to the agent's own 512Mi, and 128Mi for copy-on-write mounts and their saves.
 */ -}}
 {{- define "node-mounts.memoryFor" -}}
 {{- $git := include "node-mounts.bytes" (index . 0).Values.kinds.git.memory -}}

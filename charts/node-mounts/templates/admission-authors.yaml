@@ -53,15 +53,13 @@ spec:
       expression: variables.spec.?policy.orValue("default")
     - name: oldPolicy
       expression: variables.oldSpec.?policy.orValue("default")
-    # A Workspace, and a snapshot of one, name no Pod. The controller checks whose they are.
+    # Only a MountBinding names Pods. The controller checks whose a Workspace is.
     - name: namesPods
-      expression: has(variables.spec.pods) || has(variables.spec.pod)
+      expression: has(variables.spec.pods)
     # Empty unless the object is pinned to one Pod.
     - name: pod
       expression: >-
-        request.resource.resource == "mountbindings"
-        ? (has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : "")
-        : (has(variables.spec.pod.uid) ? variables.spec.pod.?name.orValue("") : "")
+        has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : ""
     # Without a namespace, so that only a ClusterRoleBinding counts: all verbs in one namespace would otherwise give
     # every user's home folder. It must match policy.Right.
     - name: mayDelegate

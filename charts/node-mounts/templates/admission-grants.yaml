@@ -6,17 +6,15 @@
 {{- $grant := include "node-mounts.grant" . | toJson }}
 {{- $ready := include "node-mounts.ready" . | toJson }}
 {{- $discards := include "node-mounts.discards" . | toJson }}
-{{- $forks := include "node-mounts.forks" . | toJson }}
+{{- $snapshots := include "node-mounts.snapshots" . | toJson }}
 {{- $charges := include "node-mounts.charges" . | toJson }}
 {{- $label := include "node-mounts.label" . | toJson }}
-{{- $requests := include "node-mounts.snapshotRequests" . | toJson }}
-{{- $results := include "node-mounts.snapshotStatus" . | toJson }}
 {{- $saves := include "node-mounts.saveRequests" . | toJson }}
 {{- $reports := include "node-mounts.workspaceReports" . | toJson }}
 {{- $problems := include "node-mounts.holderProblems" . | toJson }}
 {{- $isController := include "node-mounts.isController" . }}
 {{- $workspaceController := printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.workspaceController" .) | toJson }}
-# Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots, saves and
+# Restricts who may write the grant, the status, the annotations of discards, charges, snapshots, saves and
 # holders, and the label.
 # RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
@@ -51,21 +49,18 @@ spec:
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > {{ $maxEntries }}) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
-        object.metadata.?annotations[?{{ $requests }}].hasValue() || object.metadata.?annotations[?{{ $results }}].hasValue() ||
         object.metadata.?annotations[?{{ $saves }}].hasValue() || object.metadata.?annotations[?{{ $reports }}].hasValue() ||
         object.metadata.?annotations[?{{ $problems }}].hasValue() || object.metadata.?annotations[?{{ $discards }}].hasValue() ||
-        object.metadata.?annotations[?{{ $forks }}].hasValue() ||
+        object.metadata.?annotations[?{{ $snapshots }}].hasValue() ||
         object.metadata.?annotations[?{{ $charges }}].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?{{ $label }}].hasValue())
         : object.metadata.?annotations[?{{ $grant }}] != oldObject.metadata.?annotations[?{{ $grant }}] ||
         object.metadata.?annotations[?{{ $ready }}] != oldObject.metadata.?annotations[?{{ $ready }}] ||
-        object.metadata.?annotations[?{{ $requests }}] != oldObject.metadata.?annotations[?{{ $requests }}] ||
-        object.metadata.?annotations[?{{ $results }}] != oldObject.metadata.?annotations[?{{ $results }}] ||
         object.metadata.?annotations[?{{ $saves }}] != oldObject.metadata.?annotations[?{{ $saves }}] ||
         object.metadata.?annotations[?{{ $reports }}] != oldObject.metadata.?annotations[?{{ $reports }}] ||
         object.metadata.?annotations[?{{ $problems }}] != oldObject.metadata.?annotations[?{{ $problems }}] ||
         object.metadata.?annotations[?{{ $discards }}] != oldObject.metadata.?annotations[?{{ $discards }}] ||
-        object.metadata.?annotations[?{{ $forks }}] != oldObject.metadata.?annotations[?{{ $forks }}] ||
+        object.metadata.?annotations[?{{ $snapshots }}] != oldObject.metadata.?annotations[?{{ $snapshots }}] ||
         object.metadata.?annotations[?{{ $charges }}] != oldObject.metadata.?annotations[?{{ $charges }}] ||
         object.metadata.?labels[?{{ $label }}] != oldObject.metadata.?labels[?{{ $label }}])
   variables:
@@ -104,9 +99,9 @@ spec:
     # The annotations that the agent, the workspace controller, or else the controller may change.
     - name: ownKeys
       expression: >-
-        variables.isAgent ? [{{ $ready }}, {{ $results }}, {{ $reports }}] :
-        variables.isWorkspaceController ? [{{ $requests }}, {{ $saves }}] :
-        [{{ $grant }}, {{ $ready }}, {{ $discards }}, {{ $forks }}, {{ $charges }}, {{ $problems }}, "contents.datalayer.io/attachments"]
+        variables.isAgent ? [{{ $ready }}, {{ $reports }}] :
+        variables.isWorkspaceController ? [{{ $saves }}] :
+        [{{ $grant }}, {{ $ready }}, {{ $discards }}, {{ $snapshots }}, {{ $charges }}, {{ $problems }}, "contents.datalayer.io/attachments"]
     # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
     - name: revokes
       expression: >-
@@ -146,10 +141,10 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.discards" . }}: it deletes writable copies. Use an account that may write grants, or a MountBinding."
     - expression: >-
-        variables.isWriter || variables.newAnnotations[?{{ $forks }}] == variables.oldAnnotations[?{{ $forks }}]
+        variables.isWriter || variables.newAnnotations[?{{ $snapshots }}] == variables.oldAnnotations[?{{ $snapshots }}]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.forks" . }}: it decides which snapshots the Pod may fork. Leave it to the controller."
+        request.userInfo.username + " may not write {{ include "node-mounts.snapshots" . }}: it decides which snapshots the Pod may copy. Leave it to the controller."
     - expression: >-
         variables.isWriter || variables.newAnnotations[?{{ $charges }}] == variables.oldAnnotations[?{{ $charges }}]
       reason: Forbidden
@@ -168,17 +163,6 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.ready" . }}: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
-    - expression: >-
-        variables.isWorkspaceController || variables.newAnnotations[?{{ $requests }}] == variables.oldAnnotations[?{{ $requests }}] ||
-        (variables.isWriter && !variables.newAnnotations[?{{ $requests }}].hasValue())
-      reason: Forbidden
-      messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.snapshotRequests" . }}: only the workspace controller requests snapshots. Omit the annotation, and create a MountSnapshot."
-    - expression: >-
-        variables.isAgent || variables.newAnnotations[?{{ $results }}] == variables.oldAnnotations[?{{ $results }}]
-      reason: Forbidden
-      messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.snapshotStatus" . }}: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
     - expression: >-
         variables.isWorkspaceController || variables.newAnnotations[?{{ $saves }}] == variables.oldAnnotations[?{{ $saves }}]
       reason: Forbidden
@@ -199,7 +183,7 @@ spec:
     - expression: >-
         !variables.isWorkspaceController || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden
-      message: "the workspace controller of node-mounts may change {{ include "node-mounts.snapshotRequests" . }} and {{ include "node-mounts.saveRequests" . }} of an existing Pod and nothing else: this request needs another account"
+      message: "the workspace controller of node-mounts may change {{ include "node-mounts.saveRequests" . }} of an existing Pod and nothing else: this request needs another account"
     # The policy holder-spec confines the Pods that it creates.
     - expression: >-
         !({{ $isController }}) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
@@ -212,7 +196,7 @@ spec:
     - expression: >-
         !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
       reason: Forbidden
-      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.snapshotStatus" . }}, {{ include "node-mounts.workspaceReports" . }} and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.workspaceReports" . }} and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))

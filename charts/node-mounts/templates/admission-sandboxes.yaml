@@ -1,7 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- if and .Values.admission.sandboxes.enabled (include "node-mounts.hasPolicies" .) }}
 {{- $policy := .Values.admission.sandboxes }}
-{{- $annotations := list (include "node-mounts.grant" .) (include "node-mounts.ready" .) (include "node-mounts.snapshotRequests" .) (include "node-mounts.snapshotStatus" .) (include "node-mounts.saveRequests" .) (include "node-mounts.workspaceReports" .) (include "node-mounts.holderProblems" .) (include "node-mounts.discards" .) (include "node-mounts.forks" .) (include "node-mounts.charges" .) }}
+{{- $annotations := list (include "node-mounts.grant" .) (include "node-mounts.ready" .) (include "node-mounts.saveRequests" .) (include "node-mounts.workspaceReports" .) (include "node-mounts.holderProblems" .) (include "node-mounts.discards" .) (include "node-mounts.snapshots" .) (include "node-mounts.charges" .) }}
 {{- $label := include "node-mounts.label" . }}
 # agent-sandbox copies annotations and labels from these objects onto running Pods with its own
 # service account, so any account that may create a SandboxClaim could mount any directory of the

@@ -152,13 +152,6 @@ automountServiceAccountToken: false
 - apiGroups: [mounts.datalayer.io]
   resources: [mountbindings]
   verbs: [list, watch]
-# To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
-- apiGroups: [agents.x-k8s.io]
-  resources: [sandboxes]
-  verbs: [get]
-- apiGroups: [extensions.agents.x-k8s.io]
-  resources: [sandboxclaims]
-  verbs: [get]
 `) }}
 {{- if .Values.events }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `

@@ -38,7 +38,7 @@ func CheckNamespace(p *v1alpha1.MountPolicy, namespace string, labels map[string
 }
 
 // Authorize reads the policy of a, and returns it after CheckNamespace and CheckAuthor. A refusal is a *Problem.
-func Authorize(ctx context.Context, reader client.Reader, api client.Writer, a v1alpha1.Access, pod client.ObjectKey) (*v1alpha1.MountPolicy, error) {
+func Authorize(ctx context.Context, reader client.Reader, api client.Writer, a v1alpha1.Access, namespaceName string) (*v1alpha1.MountPolicy, error) {
 	var p v1alpha1.MountPolicy
 	err := reader.Get(ctx, client.ObjectKey{Name: a.PolicyName()}, &p)
 	if apierrors.IsNotFound(err) {
@@ -48,13 +48,13 @@ func Authorize(ctx context.Context, reader client.Reader, api client.Writer, a v
 		return nil, fmt.Errorf("getting the MountPolicy: %w", err)
 	}
 	var namespace corev1.Namespace
-	if err := reader.Get(ctx, client.ObjectKey{Name: pod.Namespace}, &namespace); err != nil {
+	if err := reader.Get(ctx, client.ObjectKey{Name: namespaceName}, &namespace); err != nil {
 		return nil, fmt.Errorf("getting the namespace: %w", err)
 	}
 	if denial := CheckNamespace(&p, namespace.Name, namespace.Labels); denial != nil {
 		return nil, Refused(denial)
 	}
-	denial, err := CheckAuthor(ctx, api, a, pod)
+	denial, err := CheckAuthor(ctx, api, a, client.ObjectKey{Namespace: namespaceName})
 	if err != nil {
 		return &p, err
 	}

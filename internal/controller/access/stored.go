@@ -49,17 +49,6 @@ func CheckSnapshot(name string, s *v1alpha1.MountSnapshot) error {
 	return nil
 }
 
-// CheckBase is CheckSnapshot for a snapshot that a fork or a workspace is to start from.
-func CheckBase(name string, s *v1alpha1.MountSnapshot) error {
-	if err := CheckSnapshot(name, s); err != nil {
-		return err
-	}
-	if s.Spec.Temporary {
-		return Problemf(v1alpha1.ReasonSnapshotRefused, "the MountSnapshot %s is temporary, and serves only a diff or an export", name)
-	}
-	return nil
-}
-
 // CheckWorkspace returns a *Problem unless the named workspace is prepared; it may be terminating. w is nil or empty if
 // it does not exist.
 func CheckWorkspace(name string, w *v1alpha1.Workspace) error {

@@ -33,7 +33,7 @@ type mountSpec struct {
 // admission is the result of validating a spec for one Pod, and applying its policy.
 type admission struct {
 	cleaned   grant.Mount             // the zero value if the spec is invalid
-	snapshot  *v1alpha1.MountSnapshot // that a fork starts from
+	snapshot  *v1alpha1.MountSnapshot // that a copy starts from
 	workspace *v1alpha1.Workspace
 	pin       string // "@DIGEST" for a workspace's image, whose tag the policy has allowed
 	decision  policy.Decision

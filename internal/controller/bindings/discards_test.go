@@ -13,7 +13,7 @@ import (
 
 func scratch() v1alpha1.Mount { return v1alpha1.Mount{Target: "app", Empty: &v1alpha1.EmptySource{}} }
 
-// copyOf returns a copy of an object's user, at the target of scratch and fork.
+// copyOf returns a copy of an object's user, at the target of scratch and snapshotCopy.
 func copyOf(o *v1alpha1.MountBinding, id string, mounted bool) grant.Copy {
 	return grant.Copy{ID: id, Target: "app", User: o.Spec.UserID(), Size: grant.MinSize, Mounted: mounted}
 }

@@ -35,7 +35,7 @@ const (
 )
 
 // grantReconciler writes the grant annotation of Pods, and the annotations that accompany it: attachments, discards,
-// forks and charges. Its fields hold what it remembers of each Pod between two reconciles.
+// snapshots and charges. Its fields hold what it remembers of each Pod between two reconciles.
 type grantReconciler struct {
 	*shared
 	graceStart objectMap[time.Time]      // when the Pod or its SandboxClaim was deleted; set by the first revocation
@@ -268,11 +268,11 @@ func (r *grantReconciler) keepOnly(ctx context.Context, pod *corev1.Pod, kept []
 // otherAnnotations returns the annotations, apart from the grant itself, that must change for a Pod whose grant has
 // these managed entries.
 func (r *grantReconciler) otherAnnotations(pod *corev1.Pod, desired desiredState, entries []grant.Mount) map[string]string {
-	forks := r.forksAfter(pod, desired.mounts, entries)
-	oldAndNewForks := slices.Concat(r.forksOf(pod), forks)
+	snapshots := r.snapshotsAfter(pod, desired.mounts, entries)
+	oldAndNewSnapshots := slices.Concat(r.snapshotsOf(pod), snapshots)
 	values := map[string]string{
-		r.Names.Forks:   encodeList(forks),
-		r.Names.Charges: r.chargesOf(pod, oldAndNewForks, entries...).encode(),
+		r.Names.Snapshots: encodeList(snapshots),
+		r.Names.Charges:   r.chargesOf(pod, oldAndNewSnapshots, entries...).encode(),
 	}
 	// Without a status the Pod's copies are unknown, so the discards stay as they are.
 	if status, err := grant.DecodeStatus(pod.Annotations[r.Names.Ready]); err == nil {

@@ -301,7 +301,7 @@ func TestABindingWithASecretCostsTheControllerThreeWrites(t *testing.T) {
 	f.grants.WaitReportDelay = time.Second
 	f.createMountable("keys", "value")
 	f.reportSnapshot(v1alpha1.ReasonStored)
-	o := f.createObject("o", v1alpha1.PodSelector{Name: "pod"}, home("home"), secretMount("keys", "keys"), fork())
+	o := f.createObject("o", v1alpha1.PodSelector{Name: "pod"}, home("home"), secretMount("keys", "keys"), snapshotCopy())
 	f.update(o, func() {
 		o.Spec.Attachments = []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: "a", Target: "a"}}
 	})

@@ -110,10 +110,10 @@ func (s *shared) chargedUsers(pod client.Object) []string {
 
 // chargesOf returns the charges for all copies that a Pod may have once these entries are added to its grant. A copy is
 // charged with a multiple of its size, and with the size of the snapshot that the node unpacks beneath it.
-func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant.Mount) charges {
+func (s *shared) chargesOf(pod *corev1.Pod, snapshots []snapshotRecord, entries ...grant.Mount) charges {
 	snapshotBytes := map[string]int64{} // by store ID
-	for _, f := range forks {
-		snapshotBytes[f.Snapshot.Status.StoreID] = f.Snapshot.Status.DiskBytes
+	for _, record := range snapshots {
+		snapshotBytes[record.Snapshot.Status.StoreID] = record.Snapshot.Status.DiskBytes
 	}
 	unpackedBytes := func(snapshotID, workspace string) int64 {
 		return max(snapshotBytes[snapshotID], s.inheritedDiskBytes(pod, workspace))
@@ -139,8 +139,8 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 	}
 	for _, m := range slices.Concat(s.managedMounts(pod), entries) {
 		if m.Mode == grant.CopyOnWrite {
-			fork, _ := grant.ParseObjectRef(m.Snapshot) // The ID is empty if m is no fork.
-			result.raise(m.User, m.CopyKey(), grant.NodeDiskFactor*m.Size+unpackedBytes(fork.ID, m.Workspace))
+			snapshot, _ := grant.ParseObjectRef(m.Snapshot) // The ID is empty unless m starts from a snapshot.
+			result.raise(m.User, m.CopyKey(), grant.NodeDiskFactor*m.Size+unpackedBytes(snapshot.ID, m.Workspace))
 		}
 	}
 	return result
@@ -153,7 +153,7 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 		return true
 	}
 	if d.charges == nil {
-		d.charges = s.chargesOf(pod, s.forksOf(pod))
+		d.charges = s.chargesOf(pod, s.snapshotsOf(pod))
 		d.room = map[string]int64{}
 	}
 	unpacked := s.inheritedDiskBytes(pod, m.Workspace)

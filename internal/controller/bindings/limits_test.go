@@ -113,7 +113,7 @@ func TestAResetCopyCountsWithItsOldSizeUntilTheNextOneExists(t *testing.T) {
 	f.expectGrant(second, "b")
 }
 
-func TestAForkIsChargedForItsSnapshot(t *testing.T) {
+func TestACopyIsChargedForItsSnapshot(t *testing.T) {
 	f := newFixture(t)
 	f.limitDisk("3Gi")
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "deps", UID: "1"}, Status: v1alpha1.MountSnapshotStatus{
@@ -123,12 +123,12 @@ func TestAForkIsChargedForItsSnapshot(t *testing.T) {
 	}}
 	f.must(f.snapshots.Add(snapshot))
 	pod := f.createPod("pod")
-	o := f.createForAda(pod, v1alpha1.Mount{Target: "fork", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}, sized("more", "16Mi"))
-	f.expectGrant(pod, "fork")
+	o := f.createForAda(pod, v1alpha1.Mount{Target: "copy", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}, sized("more", "16Mi"))
+	f.expectGrant(pod, "copy")
 	entry := f.grantOf(pod).Mounts[0]
-	f.report(pod, nil, grant.Copy{ID: "1", Target: "fork", User: entry.User, Size: entry.Size, Key: entry.CopyKey(), SnapshotID: "1", Mounted: true})
+	f.report(pod, nil, grant.Copy{ID: "1", Target: "copy", User: entry.User, Size: entry.Size, Key: entry.CopyKey(), SnapshotID: "1", Mounted: true})
 	f.must(f.snapshots.Delete(snapshot))
-	f.expectGrant(pod, "fork")
+	f.expectGrant(pod, "copy")
 	f.expectLimit(o, "uses 3Gi of the 3Gi")
 }
 

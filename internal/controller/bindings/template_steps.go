@@ -167,7 +167,7 @@ func (s *shared) checkCreation(t template) error {
 		return s.checkPolicy(t, planned)
 	}
 	base := s.cachedSnapshot(t.object.Namespace, t.Snapshot.Name)
-	if err := access.CheckBase(t.Snapshot.Name, base); err != nil {
+	if err := access.CheckSnapshot(t.Snapshot.Name, base); err != nil {
 		return err
 	}
 	return s.checkPolicy(t, base)

@@ -355,7 +355,7 @@ func transform(names grant.Names) func(any) (any, error) {
 // stripPod strips a Pod down to the fields that the controller reads. There may be tens of
 // thousands of Pods, and tenants could fill the cache with metadata.
 func stripPod(p *corev1.Pod, names grant.Names) {
-	ours := []string{names.Mounts, names.Ready, names.Discards, names.Forks, names.Charges, names.HolderProblems, names.WorkspaceReports}
+	ours := []string{names.Mounts, names.Ready, names.Discards, names.Snapshots, names.Charges, names.HolderProblems, names.WorkspaceReports}
 	annotations := map[string]string{} // It is a new map, because a map keeps the memory of deleted keys.
 	for key, value := range p.Annotations {
 		isAttachments := key == datalayer.AttachmentsAnnotation && len(value) <= maxAttachments

@@ -151,8 +151,7 @@ func (s *Server) suspectParent(ctx context.Context, namespace string, parent rec
 // authorize returns the MountSnapshot or the Workspace that an export names, if its user may read that. A refusal is
 // an *access.Problem.
 func (s *Server) authorize(ctx context.Context, o *v1alpha1.MountExport) (v1alpha1.Checked, error) {
-	noPod := client.ObjectKey{Namespace: o.Namespace}
-	p, err := access.Authorize(ctx, s.reader, s.writer, o.Spec.Access, noPod)
+	p, err := access.Authorize(ctx, s.reader, s.writer, o.Spec.Access, o.Namespace)
 	if err != nil {
 		return nil, err
 	}

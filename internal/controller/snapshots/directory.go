@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"sigs.k8s.io/controller-runtime/pkg/client"
-
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
@@ -50,7 +48,7 @@ func (r *Reconciler) purgeIfFailed(ctx context.Context, s *v1alpha1.MountSnapsho
 // may have changed by now.
 func (r *Reconciler) adopt(ctx context.Context, s *v1alpha1.MountSnapshot, id string) error {
 	// A restore may create the policy and the author's rights after the snapshot, so a refusal is not final.
-	_, err := access.Authorize(ctx, r.Reader, r.Writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace})
+	_, err := access.Authorize(ctx, r.Reader, r.Writer, s.Spec.Access, s.Namespace)
 	if catalog.IsProblem(err) {
 		return access.Problemf(v1alpha1.ReasonInProgress, "waiting to adopt its data: %v", err)
 	}

@@ -75,7 +75,7 @@ func (r *Reconciler) take(ctx context.Context, s *v1alpha1.MountSnapshot) error 
 
 // authorize returns the workspace that a snapshot names, if the snapshot's user may read it.
 func (r *Reconciler) authorize(ctx context.Context, s *v1alpha1.MountSnapshot) (*v1alpha1.Workspace, error) {
-	mountPolicy, err := access.Authorize(ctx, r.Reader, r.Writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace})
+	mountPolicy, err := access.Authorize(ctx, r.Reader, r.Writer, s.Spec.Access, s.Namespace)
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -177,7 +176,7 @@ func (r *reconciler) readDenial(ctx context.Context, w *v1alpha1.Workspace, head
 	if !slices.ContainsFunc(requestsOf(w, &head), request.isNew) {
 		return nil, nil
 	}
-	mountPolicy, err := access.Authorize(ctx, r.Reader, r.Writer, w.Spec.Access, client.ObjectKey{Namespace: w.Namespace})
+	mountPolicy, err := access.Authorize(ctx, r.Reader, r.Writer, w.Spec.Access, w.Namespace)
 	if err == nil {
 		err = access.Refused(policy.CheckUse(mountPolicy, w.Spec.Access, w))
 	}

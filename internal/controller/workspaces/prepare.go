@@ -129,7 +129,7 @@ type permission struct {
 }
 
 func (r *reconciler) authorize(ctx context.Context, w *v1alpha1.Workspace) (allowed permission, err error) {
-	if allowed.policy, err = access.Authorize(ctx, r.Reader, r.Writer, w.Spec.Access, client.ObjectKey{Namespace: w.Namespace}); err != nil {
+	if allowed.policy, err = access.Authorize(ctx, r.Reader, r.Writer, w.Spec.Access, w.Namespace); err != nil {
 		return allowed, err
 	}
 	allowed.namespace, err = r.Identify(ctx, w.Namespace)
@@ -298,7 +298,7 @@ func (r *reconciler) getBaseSnapshot(ctx context.Context, w *v1alpha1.Workspace)
 	if client.IgnoreNotFound(err) != nil {
 		return nil, fmt.Errorf("getting the MountSnapshot: %w", err)
 	}
-	return base, access.CheckBase(w.Spec.Snapshot.Name, base)
+	return base, access.CheckSnapshot(w.Spec.Snapshot.Name, base)
 }
 
 func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {

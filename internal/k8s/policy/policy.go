@@ -31,8 +31,6 @@ type Request struct {
 	Role string
 	// Snapshot and Workspace name what the mount starts from, unless it is the user's own. See [Request.StartFrom].
 	Snapshot, Workspace string
-	// snapshotIsPrivate means that no rule can share Snapshot.
-	snapshotIsPrivate bool
 	// SecretPatterns are those of the namespace's policies, from [SecretPatterns]. Check adds those of its own policy.
 	SecretPatterns []v1alpha1.Pattern
 	// AnySecret means that the source needs credentials, but the Secret is not known. The rule must then list at least
@@ -156,8 +154,6 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 	switch {
 	case rival != "":
 		return "with the Secret " + secret + ", which the pattern " + rival + " gives to others", "its name, or a pattern for it that no other one overlaps"
-	case r.snapshotIsPrivate:
-		return "with the snapshot " + r.Snapshot + ", which is for its owner's forks", "a snapshot that can be shared"
 	case r.Kind == grant.KindImage && rule.Source == anySegments && vars.IsAuthor: // the CRD refuses other wildcards there
 		return "for a user", "the registry in image.reference"
 	case r.Mode == grant.ReadWrite && !info.ReadOnly && rule.ReadOnly:
@@ -190,18 +186,18 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 func Default() *v1alpha1.MountPolicy {
 	all := []string{"*"}
 	largest := resource.NewQuantity(grant.MaxSize, resource.BinarySI)
-	forks := &v1alpha1.CopyOnWriteRule{MaxSize: largest, SnapshotNames: all}
+	anySnapshot := &v1alpha1.CopyOnWriteRule{MaxSize: largest, SnapshotNames: all}
 	rules := []v1alpha1.Rule{
 		{Home: &v1alpha1.PathRule{Path: "**"}},
 		{SharedFolder: &v1alpha1.PathRule{Path: "**"}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: largest}},
 		{NFS: &v1alpha1.NFSRule{Server: "*", Path: "/**"}},
-		{Git: &v1alpha1.GitRule{URL: "**", SecretNames: all}, CopyOnWrite: forks},
+		{Git: &v1alpha1.GitRule{URL: "**", SecretNames: all}, CopyOnWrite: anySnapshot},
 		{Bucket: &v1alpha1.BucketRule{Name: "*", Prefix: "**", SecretNames: all, Roles: all}},
 		{Bridge: &v1alpha1.BridgeRule{UID: "*", SecretNames: all}},
 		{Secret: &v1alpha1.SecretRule{Name: "*"}},
 		{PersistentVolumeClaim: &v1alpha1.PersistentVolumeClaimRule{ClaimName: "*", SubPath: "**"}},
-		{Image: &v1alpha1.ImageRule{Reference: "**"}, CopyOnWrite: forks},
-		{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: forks},
+		{Image: &v1alpha1.ImageRule{Reference: "**"}, CopyOnWrite: anySnapshot},
+		{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: anySnapshot},
 	}
 	for i, rule := range rules {
 		rule.ReadOnly = new(false)

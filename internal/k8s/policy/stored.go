@@ -17,7 +17,6 @@ func VariablesOf(a v1alpha1.Access, namespace string, labels map[string]string) 
 func (r *Request) StartFrom(a v1alpha1.Access, stored any) {
 	if snapshot, _ := stored.(*v1alpha1.MountSnapshot); snapshot != nil && !ownsSnapshot(a, snapshot) {
 		r.Snapshot = snapshot.Name
-		r.snapshotIsPrivate = isForForks(r.Snapshot) && !isSameOwner(a, snapshot.Spec.Access)
 	}
 	workspace, _ := stored.(*v1alpha1.Workspace)
 	if workspace == nil {
@@ -28,18 +27,15 @@ func (r *Request) StartFrom(a v1alpha1.Access, stored any) {
 	}
 	if workspace.Status.Snapshot.Shared {
 		r.Snapshot, _, _ = strings.Cut(workspace.Status.Snapshot.Ref, "@")
-		r.snapshotIsPrivate = isForForks(r.Snapshot)
 	}
 }
-
-func isForForks(snapshot string) bool { return strings.HasSuffix(snapshot, v1alpha1.ForForksSuffix) }
 
 // ownsSnapshot reports whether a snapshot is the requester's own. A requester without a user owns none.
 func ownsSnapshot(a v1alpha1.Access, s *v1alpha1.MountSnapshot) bool {
 	return a.UserName() != "" && a.UserID() == s.Spec.UserID()
 }
 
-// isSameOwner reports whether a workspace, or a snapshot for its forks, is the requester's own.
+// isSameOwner reports whether a workspace is the requester's own.
 func isSameOwner(a, owner v1alpha1.Access) bool {
 	if a.UserID() != owner.UserID() {
 		return false

@@ -76,7 +76,7 @@ func isLowerOrDigit(c byte) bool {
 	return isLower || isDigit
 }
 
-// Request expands the variables of an entry from [v1alpha1.Mount.Grant] or [v1alpha1.Mount.Fork], and cleans it. The
+// Request expands the variables of an entry from [v1alpha1.Mount.Grant] or [v1alpha1.Mount.FromSnapshot], and cleans it. The
 // caller sets Role, and calls [Request.StartFrom].
 func (v Variables) Request(m grant.Mount) (Request, *grant.Refusal) {
 	var err error

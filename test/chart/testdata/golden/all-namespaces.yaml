@@ -776,39 +776,33 @@ spec:
 #          object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
 #          (request.operation == "CREATE"
 # -        ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
-# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
-# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
 # -        (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
 # -        : object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
-# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
-# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] ||
-# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] ||
+# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] ||
 # -        object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] != oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
 # +        ? object.metadata.?annotations[?"example.org/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-ready"].hasValue() ||
-# +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-save-requests"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-discards"].hasValue() ||
-# +        object.metadata.?annotations[?"example.org/node-mount-gateway-forks"].hasValue() ||
+# +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshots"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-charges"].hasValue() ||
 # +        (request.kind.kind == "Binding" && object.metadata.?labels[?"example.org/node-mount-gateway"].hasValue())
 # +        : object.metadata.?annotations[?"example.org/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-mounts"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-ready"] ||
-# +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] ||
-# +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-save-requests"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-save-requests"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-discards"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-discards"] ||
-# +        object.metadata.?annotations[?"example.org/node-mount-gateway-forks"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-forks"] ||
+# +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshots"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshots"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-charges"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-charges"] ||
 # +        object.metadata.?labels[?"example.org/node-mount-gateway"] != oldObject.metadata.?labels[?"example.org/node-mount-gateway"])
 #    variables:
@@ -836,12 +830,12 @@ spec:
 #      # The annotations that the agent, the workspace controller, or else the controller may change.
 #      - name: ownKeys
 #        expression: >-
-# -        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status", "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] :
-# -        variables.isWorkspaceController ? ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests", "runtime-pools.datalayer.io/node-mount-gateway-save-requests"] :
-# -        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-forks", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
-# +        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-snapshot-status", "example.org/node-mount-gateway-workspace-reports"] :
-# +        variables.isWorkspaceController ? ["example.org/node-mount-gateway-snapshot-requests", "example.org/node-mount-gateway-save-requests"] :
-# +        ["example.org/node-mount-gateway-mounts", "example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-discards", "example.org/node-mount-gateway-forks", "example.org/node-mount-gateway-charges", "example.org/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
+# -        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] :
+# -        variables.isWorkspaceController ? ["runtime-pools.datalayer.io/node-mount-gateway-save-requests"] :
+# -        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-snapshots", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
+# +        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-workspace-reports"] :
+# +        variables.isWorkspaceController ? ["example.org/node-mount-gateway-save-requests"] :
+# +        ["example.org/node-mount-gateway-mounts", "example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-discards", "example.org/node-mount-gateway-snapshots", "example.org/node-mount-gateway-charges", "example.org/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
 #      # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
 #      - name: revokes
 #        expression: >-
@@ -865,10 +859,10 @@ spec:
 # -      messageExpression: >-
 # -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-discards: it deletes writable copies. Use an account that may write grants, or a MountBinding."
 # -    - expression: >-
-# -        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"]
+# -        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"]
 # -      reason: Forbidden
 # -      messageExpression: >-
-# -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-forks: it decides which snapshots the Pod may fork. Leave it to the controller."
+# -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshots: it decides which snapshots the Pod may copy. Leave it to the controller."
 # -    - expression: >-
 # -        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"]
 # -      reason: Forbidden
@@ -884,10 +878,10 @@ spec:
 # +      messageExpression: >-
 # +        request.userInfo.username + " may not write example.org/node-mount-gateway-discards: it deletes writable copies. Use an account that may write grants, or a MountBinding."
 # +    - expression: >-
-# +        variables.isWriter || variables.newAnnotations[?"example.org/node-mount-gateway-forks"] == variables.oldAnnotations[?"example.org/node-mount-gateway-forks"]
+# +        variables.isWriter || variables.newAnnotations[?"example.org/node-mount-gateway-snapshots"] == variables.oldAnnotations[?"example.org/node-mount-gateway-snapshots"]
 # +      reason: Forbidden
 # +      messageExpression: >-
-# +        request.userInfo.username + " may not write example.org/node-mount-gateway-forks: it decides which snapshots the Pod may fork. Leave it to the controller."
+# +        request.userInfo.username + " may not write example.org/node-mount-gateway-snapshots: it decides which snapshots the Pod may copy. Leave it to the controller."
 # +    - expression: >-
 # +        variables.isWriter || variables.newAnnotations[?"example.org/node-mount-gateway-charges"] == variables.oldAnnotations[?"example.org/node-mount-gateway-charges"]
 # +      reason: Forbidden
@@ -911,17 +905,6 @@ spec:
 # -      messageExpression: >-
 # -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-ready: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
 # -    - expression: >-
-# -        variables.isWorkspaceController || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
-# -        (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue())
-# -      reason: Forbidden
-# -      messageExpression: >-
-# -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests: only the workspace controller requests snapshots. Omit the annotation, and create a MountSnapshot."
-# -    - expression: >-
-# -        variables.isAgent || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"]
-# -      reason: Forbidden
-# -      messageExpression: >-
-# -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
-# -    - expression: >-
 # -        variables.isWorkspaceController || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"]
 # -      reason: Forbidden
 # -      messageExpression: >-
@@ -944,17 +927,6 @@ spec:
 # +      messageExpression: >-
 # +        request.userInfo.username + " may not write example.org/node-mount-gateway-ready: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
 # +    - expression: >-
-# +        variables.isWorkspaceController || variables.newAnnotations[?"example.org/node-mount-gateway-snapshot-requests"] == variables.oldAnnotations[?"example.org/node-mount-gateway-snapshot-requests"] ||
-# +        (variables.isWriter && !variables.newAnnotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue())
-# +      reason: Forbidden
-# +      messageExpression: >-
-# +        request.userInfo.username + " may not write example.org/node-mount-gateway-snapshot-requests: only the workspace controller requests snapshots. Omit the annotation, and create a MountSnapshot."
-# +    - expression: >-
-# +        variables.isAgent || variables.newAnnotations[?"example.org/node-mount-gateway-snapshot-status"] == variables.oldAnnotations[?"example.org/node-mount-gateway-snapshot-status"]
-# +      reason: Forbidden
-# +      messageExpression: >-
-# +        request.userInfo.username + " may not write example.org/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
-# +    - expression: >-
 # +        variables.isWorkspaceController || variables.newAnnotations[?"example.org/node-mount-gateway-save-requests"] == variables.oldAnnotations[?"example.org/node-mount-gateway-save-requests"]
 # +      reason: Forbidden
 # +      messageExpression: >-
@@ -974,8 +946,8 @@ spec:
 #      - expression: >-
 #          !variables.isWorkspaceController || (variables.patchesPod && variables.changesOnlyOwnKeys)
 #        reason: Forbidden
-# -      message: "the workspace controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests and runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
-# +      message: "the workspace controller of node-mounts may change example.org/node-mount-gateway-snapshot-requests and example.org/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
+# -      message: "the workspace controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
+# +      message: "the workspace controller of node-mounts may change example.org/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
 #      # The policy holder-spec confines the Pods that it creates.
 #      - expression: >-
 #          !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
@@ -983,8 +955,8 @@ spec:
 #      - expression: >-
 #          !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
 #        reason: Forbidden
-# -      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-snapshot-status, runtime-pools.datalayer.io/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
-# +      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-snapshot-status, example.org/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
+# -      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
+# +      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
 #      - expression: >-
 #          !variables.isAgent || variables.creates ||
 #          (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
@@ -1300,18 +1272,6 @@ spec:
 # -      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
-# -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() ||
-# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"])
-# -      reason: Forbidden
-# -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# -    # An unchanged value is allowed, so that finalizers can still be removed.
-# -    - expression: >-
-# -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
-# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
-# -      reason: Forbidden
-# -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# -    # An unchanged value is allowed, so that finalizers can still be removed.
-# -    - expression: >-
 # -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"].hasValue() ||
 # -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"])
 # -      reason: Forbidden
@@ -1336,10 +1296,10 @@ spec:
 # -      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
-# -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
-# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
+# -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"].hasValue() ||
+# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"])
 # -      reason: Forbidden
-# -      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshots of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
 # -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
@@ -1366,18 +1326,6 @@ spec:
 # -      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
-# -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() ||
-# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"])
-# -      reason: Forbidden
-# -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# -    # An unchanged value is allowed, so that finalizers can still be removed.
-# -    - expression: >-
-# -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
-# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
-# -      reason: Forbidden
-# -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# -    # An unchanged value is allowed, so that finalizers can still be removed.
-# -    - expression: >-
 # -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"].hasValue() ||
 # -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"])
 # -      reason: Forbidden
@@ -1402,10 +1350,10 @@ spec:
 # -      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
-# -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
-# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
+# -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"].hasValue() ||
+# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshots"])
 # -      reason: Forbidden
-# -      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshots of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
 # -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
@@ -1422,18 +1370,6 @@ spec:
 # +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-ready"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-ready"])
 # +      reason: Forbidden
 # +      message: "example.org/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# +    # An unchanged value is allowed, so that finalizers can still be removed.
-# +    - expression: >-
-# +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() ||
-# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"])
-# +      reason: Forbidden
-# +      message: "example.org/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# +    # An unchanged value is allowed, so that finalizers can still be removed.
-# +    - expression: >-
-# +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
-# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
-# +      reason: Forbidden
-# +      message: "example.org/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
 # +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-save-requests"].hasValue() ||
@@ -1460,10 +1396,10 @@ spec:
 # +      message: "example.org/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
-# +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-forks"].hasValue() ||
-# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-forks"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-forks"])
+# +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshots"].hasValue() ||
+# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshots"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshots"])
 # +      reason: Forbidden
-# +      message: "example.org/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# +      message: "example.org/node-mount-gateway-snapshots of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
 # +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-charges"].hasValue() ||
@@ -1490,18 +1426,6 @@ spec:
 # +      message: "example.org/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
-# +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() ||
-# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"])
-# +      reason: Forbidden
-# +      message: "example.org/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# +    # An unchanged value is allowed, so that finalizers can still be removed.
-# +    - expression: >-
-# +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
-# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
-# +      reason: Forbidden
-# +      message: "example.org/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-# +    # An unchanged value is allowed, so that finalizers can still be removed.
-# +    - expression: >-
 # +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-save-requests"].hasValue() ||
 # +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-save-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-save-requests"])
 # +      reason: Forbidden
@@ -1526,10 +1450,10 @@ spec:
 # +      message: "example.org/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
-# +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-forks"].hasValue() ||
-# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-forks"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-forks"])
+# +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshots"].hasValue() ||
+# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshots"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshots"])
 # +      reason: Forbidden
-# +      message: "example.org/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# +      message: "example.org/node-mount-gateway-snapshots of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
 # +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-charges"].hasValue() ||

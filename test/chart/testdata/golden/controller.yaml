@@ -810,13 +810,6 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountbindings]
     verbs: [list, watch]
-  # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
-  - apiGroups: [agents.x-k8s.io]
-    resources: [sandboxes]
-    verbs: [get]
-  - apiGroups: [extensions.agents.x-k8s.io]
-    resources: [sandboxclaims]
-    verbs: [get]
 --- # Role datalayer-node-mounts-workspaces: as in controller.yaml, except:
 #      helm.sh/chart: node-mounts-0.1.0
 #      mounts.datalayer.io/release-namespace: datalayer-system
@@ -1666,15 +1659,13 @@ spec:
       expression: variables.spec.?policy.orValue("default")
     - name: oldPolicy
       expression: variables.oldSpec.?policy.orValue("default")
-    # A Workspace, and a snapshot of one, name no Pod. The controller checks whose they are.
+    # Only a MountBinding names Pods. The controller checks whose a Workspace is.
     - name: namesPods
-      expression: has(variables.spec.pods) || has(variables.spec.pod)
+      expression: has(variables.spec.pods)
     # Empty unless the object is pinned to one Pod.
     - name: pod
       expression: >-
-        request.resource.resource == "mountbindings"
-        ? (has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : "")
-        : (has(variables.spec.pod.uid) ? variables.spec.pod.?name.orValue("") : "")
+        has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : ""
     # Without a namespace, so that only a ClusterRoleBinding counts: all verbs in one namespace would otherwise give
     # every user's home folder. It must match policy.Right.
     - name: mayDelegate
@@ -1904,9 +1895,9 @@ spec:
         request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
         ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
         variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
       reason: Forbidden
-      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, rewind nor dropHistory of one: this request needs another account"
+      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
     - expression: >-
@@ -1989,9 +1980,11 @@ spec:
     - name: ownFinalizers
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
-    - expression: request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds)
+    - expression: >-
+        request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) ||
+        has(dyn(oldObject).spec.fork) || dyn(oldObject).spec.?temporary.orValue(false)
       reason: Forbidden
-      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds: this request needs another account"
+      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
@@ -2047,7 +2040,7 @@ spec:
 #          (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue())
 #        reason: Forbidden
 # ...
-#        message: "the workspace controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests and runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
+#        message: "the workspace controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
 #      # The policy holder-spec confines the Pods that it creates.
 #      - expression: >-
 # -        !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)

@@ -344,9 +344,9 @@ subjects:
 # -        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
 # -        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
 # -        variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-# -        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+# -        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
 # -      reason: Forbidden
-# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, rewind nor dropHistory of one: this request needs another account"
+# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
 #      # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
 #      # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
 #      - expression: >-
@@ -396,7 +396,7 @@ subjects:
 #          (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue())
 #        reason: Forbidden
 # ...
-#        message: "the workspace controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests and runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
+#        message: "the workspace controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
 #      # The policy holder-spec confines the Pods that it creates.
 #      - expression: >-
 # -        !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)

@@ -17,11 +17,11 @@ import (
 
 const repository = "https://example.org/app"
 
-func fork() v1alpha1.Mount {
+func snapshotCopy() v1alpha1.Mount {
 	return v1alpha1.Mount{Target: "app", Snapshot: &v1alpha1.SnapshotSource{Name: "warm"}}
 }
 
-// reportSnapshot makes the watch report a new snapshot of Ada's, with the name that fork uses.
+// reportSnapshot makes the watch report a new snapshot of Ada's, with the name that snapshotCopy uses.
 func (f *fixture) reportSnapshot(reason string) *v1alpha1.MountSnapshot {
 	f.Helper()
 	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "warm", UID: uuid.NewUUID()}}
@@ -37,10 +37,10 @@ func (f *fixture) reportSnapshot(reason string) *v1alpha1.MountSnapshot {
 	return s
 }
 
-func TestAForkIsGrantedOnTheBaseOfAStoredSnapshot(t *testing.T) {
+func TestACopyIsGrantedOnTheBaseOfAStoredSnapshot(t *testing.T) {
 	f := newFixture(t)
 	pod := f.createPod("pod")
-	o := f.createObject("o", byName(pod), fork())
+	o := f.createObject("o", byName(pod), snapshotCopy())
 	refused := func(reason, text string) {
 		t.Helper()
 		f.expectGrant(pod)
@@ -69,8 +69,8 @@ func TestAForkIsGrantedOnTheBaseOfAStoredSnapshot(t *testing.T) {
 	}
 }
 
-// forked is a Pod with Ada's fork of her snapshot, which was then deleted. The policy names no snapshot.
-type forked struct {
+// copied is a Pod with Ada's copy of her snapshot, which was then deleted. The policy names no snapshot.
+type copied struct {
 	*fixture
 	pod    *corev1.Pod
 	object *v1alpha1.MountBinding
@@ -78,12 +78,12 @@ type forked struct {
 	kept   grant.Copy
 }
 
-func newForked(t *testing.T) *forked {
-	f := &forked{fixture: newFixture(t)}
+func newCopied(t *testing.T) *copied {
+	f := &copied{fixture: newFixture(t)}
 	f.allowBase()
 	s := f.reportSnapshot(v1alpha1.ReasonStored)
 	f.pod = f.createPod("pod")
-	f.createFork()
+	f.createCopy()
 	f.expectGrant(f.pod, "app")
 	f.entry, f.kept = f.grantOf(f.pod).Mounts[0], copyOf(f.object, "1", false)
 	f.kept.SnapshotID = s.Status.StoreID
@@ -92,15 +92,15 @@ func newForked(t *testing.T) *forked {
 	return f
 }
 
-func (f *forked) allowBase() { f.allow(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: repository}}) }
+func (f *copied) allowBase() { f.allow(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: repository}}) }
 
-func (f *forked) createFork() {
-	f.object = f.createObject("o", byName(f.pod), fork())
+func (f *copied) createCopy() {
+	f.object = f.createObject("o", byName(f.pod), snapshotCopy())
 	f.update(f.object, func() { f.object.Spec.User = "ada" })
 }
 
-// expectUnmounted checks that the fork is revoked, and reports the copies that the Pod then has.
-func (f *forked) expectUnmounted(copies ...grant.Copy) {
+// expectUnmounted checks that the copy is revoked, and reports the copies that the Pod then has.
+func (f *copied) expectUnmounted(copies ...grant.Copy) {
 	f.Helper()
 	for range 2 { // the second time without the agent's status
 		f.expectGrant(f.pod)
@@ -109,22 +109,22 @@ func (f *forked) expectUnmounted(copies ...grant.Copy) {
 	f.expectGrant(f.pod)
 }
 
-func TestAForkOutlivesItsSnapshotWhen(t *testing.T) {
-	for name, event := range map[string]func(*forked){
-		"nothing else happens":      func(*forked) {},
-		"snapshots are turned off":  func(f *forked) { f.grants.Workspaces = false },
-		"the snapshot is recreated": func(f *forked) { f.reportSnapshot(v1alpha1.ReasonStored) },
-		"its object is deleted and created again": func(f *forked) {
+func TestACopyOutlivesItsSnapshotWhen(t *testing.T) {
+	for name, event := range map[string]func(*copied){
+		"nothing else happens":      func(*copied) {},
+		"snapshots are turned off":  func(f *copied) { f.grants.Workspaces = false },
+		"the snapshot is recreated": func(f *copied) { f.reportSnapshot(v1alpha1.ReasonStored) },
+		"its object is deleted and created again": func(f *copied) {
 			f.delete(f.object)
 			f.expectUnmounted(f.kept)
-			f.createFork()
+			f.createCopy()
 		},
-		"its target has a typo for a while": func(f *forked) {
+		"its target has a typo for a while": func(f *copied) {
 			f.update(f.object, func() { f.object.Spec.Mounts[0].Target = "apq" })
 			f.expectUnmounted(f.kept)
 			f.update(f.object, func() { f.object.Spec.Mounts[0].Target = "app" })
 		},
-		"its base is denied for a while": func(f *forked) {
+		"its base is denied for a while": func(f *copied) {
 			f.allow()
 			f.blockGrants()
 			f.expectUnmounted(f.kept)
@@ -132,7 +132,7 @@ func TestAForkOutlivesItsSnapshotWhen(t *testing.T) {
 			f.allowBase()
 			f.restart(interceptor.Funcs{})
 		},
-		"another user has its object for a while": func(f *forked) {
+		"another user has its object for a while": func(f *copied) {
 			f.update(f.object, func() { f.object.Spec.User = "eve" })
 			f.expectUnmounted(f.kept)
 			f.expectReady(f.object, metav1.ConditionFalse, v1alpha1.ReasonSnapshotNotFound, "")
@@ -140,7 +140,7 @@ func TestAForkOutlivesItsSnapshotWhen(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newForked(t)
+			f := newCopied(t)
 			event(f)
 			if f.expectGrant(f.pod, "app"); f.grantOf(f.pod).Mounts[0] != f.entry {
 				t.Errorf("the grant is %+v, want %+v", f.grantOf(f.pod), f.entry)
@@ -149,36 +149,36 @@ func TestAForkOutlivesItsSnapshotWhen(t *testing.T) {
 	}
 }
 
-func TestAForksSnapshotIsForgottenWithItsCopy(t *testing.T) {
-	f := newForked(t)
+func TestASnapshotIsForgottenWithItsCopy(t *testing.T) {
+	f := newCopied(t)
 	f.delete(f.object)
 	f.expectUnmounted(copyOf(f.object, "2", false)) // another copy at the same target
-	if records := f.pod.Annotations[names.Forks]; records != "" {
+	if records := f.pod.Annotations[names.Snapshots]; records != "" {
 		t.Errorf("the Pod still has %s", records)
 	}
 	s := f.reportSnapshot(v1alpha1.ReasonStored)
-	f.createFork()
+	f.createCopy()
 	if f.expectGrant(f.pod, "app"); f.grantOf(f.pod).Mounts[0].Snapshot != s.ContentRef() {
 		t.Errorf("the grant is %+v", f.grantOf(f.pod))
 	}
 }
 
-func TestAForkWithoutChangesToKeepMovesToARetakenSnapshot(t *testing.T) {
-	for name, event := range map[string]func(*forked){
-		"its object discards the copy": func(f *forked) {
+func TestACopyWithoutChangesToKeepMovesToARetakenSnapshot(t *testing.T) {
+	for name, event := range map[string]func(*copied){
+		"its object discards the copy": func(f *copied) {
 			f.update(f.object, func() { f.object.Spec.Discard = []string{f.kept.ID} })
 		},
-		"another object discards the copy": func(f *forked) {
+		"another object discards the copy": func(f *copied) {
 			o := f.createObject("reset", byName(f.pod))
 			f.update(o, func() { o.Spec.User, o.Spec.Discard = "ada", []string{f.kept.ID} })
 		},
-		"an Operator discards the copy": func(f *forked) {
+		"an Operator discards the copy": func(f *copied) {
 			f.update(f.pod, func() { f.pod.Annotations[names.Discards] = encodeList(grant.Discards{f.kept.Discard()}) })
 		},
-		"it has no copy": func(f *forked) { f.report(f.pod, map[string]grant.Code{"app": grant.CodeSnapshotRefused}) },
+		"it has no copy": func(f *copied) { f.report(f.pod, map[string]grant.Code{"app": grant.CodeSnapshotRefused}) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newForked(t)
+			f := newCopied(t)
 			expect := func(ref string) {
 				t.Helper()
 				if f.expectGrant(f.pod, "app"); f.grantOf(f.pod).Mounts[0].Snapshot != ref {
@@ -197,15 +197,15 @@ func TestAForkWithoutChangesToKeepMovesToARetakenSnapshot(t *testing.T) {
 }
 
 func TestAnAuthorsSnapshotDoesNotBelongToAServicesUserOfThatName(t *testing.T) {
-	f := &forked{fixture: newFixture(t)}
+	f := &copied{fixture: newFixture(t)}
 	f.allowBase()
 	s := f.reportSnapshot(v1alpha1.ReasonStored)
 	s.Spec.Access = v1alpha1.Access{Author: &v1alpha1.Author{Name: "ada"}}
 	f.pod = f.createPod("pod")
-	f.createFork()
+	f.createCopy()
 	f.expectGrant(f.pod)
 	f.expectReady(f.object, metav1.ConditionFalse, denied, "with the snapshot warm")
-	if record := newForkRecord(desiredMount{spec: mountSpec{admission: admission{snapshot: s}}}); record.Snapshot.Spec.UserID() != s.Spec.UserID() {
+	if record := newSnapshotRecord(desiredMount{spec: mountSpec{admission: admission{snapshot: s}}}); record.Snapshot.Spec.UserID() != s.Spec.UserID() {
 		t.Errorf("the record has the owner %+v", record.Snapshot.Spec.Access)
 	}
 }
