@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
-	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
@@ -131,78 +130,86 @@ func copiedFromNFS(t *testing.T) {
 	}
 }
 
-// requestSnapshot acts as the controller, whose directory belongs to anonID on an export that squashes root.
-func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (ref string) {
+// squashStore gives the store to anonID, which owns the controller's files on an export that squashes root.
+func squashStore(t *testing.T, onServer string) {
 	t.Helper()
-	ref = "deps@" + p.UID
-	must(t, inStore(onServer, ref).Create(t.Context(), records.KindSnapshot))
 	must(t, filepath.WalkDir(filepath.Join(onServer, storedir.Reserved), func(path string, _ fs.DirEntry, err error) error {
 		return errors.Join(err, os.Chown(path, anonID, anonID))
 	}))
-	c, _ := p.Status().MountedCopy(target)
-	p.N.API.Update(p.UID, func(api *plan.Pod) {
-		api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target, Copy: c.ID}}.Encode()
-	})
-	p.Reconcile()
-	return ref
 }
 
-func awaitSnapshot(p *agenttest.Pod, ref string) (status grant.SnapshotStatus) {
-	p.N.T.Helper()
-	p.AwaitStatus(func(*grant.Status) bool {
-		api, _ := p.N.API.Pod(p.UID)
-		status = grant.DecodeSnapshotStatuses(ptr.Deref(api.SnapshotStatus, ""))[ref]
-		return status.Done()
-	})
-	return status
+// newWorkspace acts as the controller, and returns a mount at the target "s".
+func newWorkspace(t *testing.T, onServer, id string) grant.Mount {
+	t.Helper()
+	m := scratch("s")
+	m.Workspace = "origin@" + id
+	must(t, inStore(onServer, m.Workspace).Create(t.Context(), records.KindWorkspace))
+	squashStore(t, onServer)
+	return m
+}
+
+// forkAndCopy acts as the controller. It returns a fork of a workspace's newest checkpoint, and a copy of its snapshot.
+func forkAndCopy(t *testing.T, onServer string, origin grant.Mount) []grant.Mount {
+	t.Helper()
+	fork, copied := scratch("fork"), scratch("copy")
+	fork.Workspace, copied.Snapshot = origin.Workspace+"-fork", origin.Workspace+"-snapshot"
+	parent, snapshot := inStore(onServer, origin.Workspace), inStore(onServer, copied.Snapshot)
+	must(t, inStore(onServer, fork.Workspace).CreateFork(t.Context(), parent))
+	_, err := snapshot.CreateSnapshot(t.Context(), parent)
+	must(t, err)
+	squashStore(t, onServer)
+	return []grant.Mount{fork, copied}
 }
 
 func forkedThroughNFS(t *testing.T) {
 	n, onServer := nodeWithClaim(t, "/squash")
-	p := n.RunningPod("origin")
-	mustMount(p, scratch("s"))
+	p, origin := n.RunningPod("origin"), newWorkspace(t, onServer, "forked")
+	mustMount(p, origin)
 	makeBase(t, filepath.Join(p.VolumePath(), "s"), "deps/file")
-	fork := scratch("fork")
-	fork.Snapshot = requestSnapshot(t, p, onServer, "s")
-	if status := awaitSnapshot(p, fork.Snapshot); status.Digest == "" {
-		t.Fatalf("the snapshot's status is %+v", status)
-	}
+	suspend(p)
 
 	second, _ := nodeWithClaim(t, "/squash")
-	q := second.RunningPod("fork")
-	mustMount(q, fork)
-	must(t, os.Rename(filepath.Join(q.VolumePath(), "fork/deps"), filepath.Join(q.VolumePath(), "fork/moved")))
-	reads(t, q.Ctr, "fork/moved/file", "deps/file")
+	q, mounts := second.RunningPod("fork"), forkAndCopy(t, onServer, origin)
+	mustMount(q, mounts...)
+	for _, m := range mounts {
+		dir := filepath.Join(q.VolumePath(), m.Target)
+		must(t, os.Rename(dir+"/deps", dir+"/moved"))
+		reads(t, q.Ctr, m.Target+"/moved/file", "deps/file")
+	}
+	discardAll(q)
+	mustMount(p, origin)
 	reads(t, p.Ctr, "s/deps/file", "deps/file")
+	suspend(p)
 }
 
 func copiedWhileGone(t *testing.T) {
 	n, onServer := nodeWithClaim(t, "/other")
 	makeBase(t, filepath.Join(onServer, "base"), "dir/file")
 	p, other := n.RunningPod("outage"), n.RunningPod("other")
+	saving := n.RunningPod("saving")
 	mustMount(p, copyOf("base", "d"), scratch("s"))
+	mustMount(saving, newWorkspace(t, onServer, "outage"))
+	must(t, saving.Ctr.WriteFile(in+"s/before", nil, 0o644))
 	must(t, p.Ctr.WriteFile(in+"d/dir/file", []byte("mine"), 0o644))
 
 	must(t, stopServer())
 	t.Cleanup(func() {
 		must(t, resumeServer())
 		await.Within(timeout).Every(pollInterval).Until(t, "the blocked threads return", func() bool { return n.Budget.Abandoned() == 0 })
+		suspend(saving)
 	})
-	ref := requestSnapshot(t, p, onServer, "s")
+	writer, _ := saving.Status().MountedCopy("s")
+	n.API.Update(saving.UID, func(api *plan.Pod) { api.SaveRequests = grant.SaveRequests{writer.ID: {Number: 1}}.Encode() })
+	saving.Reconcile()
 	if st := awaitState(t, p, grant.StateDegraded); st.Failed["d"] != grant.CodeMountDead || len(st.Failed) != 1 {
 		t.Errorf("the status is %+v", st)
 	}
-	must(t, p.Ctr.WriteFile(in+"s/file", nil, 0o644)) // a snapshot that waits for the claim blocks no writer
+	must(t, saving.Ctr.WriteFile(in+"s/file", nil, 0o644)) // a save that waits for the claim blocks no writer
 	mustMount(other, scratch("s"))
 	discardAll(other)
 	discardAll(p)
-	if left, err := os.ReadDir(filepath.Join(n.Overlay.Root, "copies")); len(left) > 0 || err != nil {
-		t.Errorf("after the discard, the node has the copies %v, %v", left, err)
-	}
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = nil })
-	p.Reconcile()
-	if api, _ := n.API.Pod(p.UID); api.SnapshotStatus != nil {
-		t.Errorf("%s is still being taken: %s", ref, *api.SnapshotStatus)
+	if left, err := os.ReadDir(filepath.Join(n.Overlay.Root, "copies")); len(left) != 1 || err != nil {
+		t.Errorf("after the discard, the node has the copies %v, %v; want only the workspace", left, err)
 	}
 }
 

@@ -49,7 +49,8 @@ func inUserNamespace(t *testing.T) {
 	makeBase(t, filepath.Join(onServer, "userns"), "file")
 	p, q := n.RunningPodInUserNamespace("origin", first), n.RunningPodInUserNamespace("fork", second)
 	secrets.Put(p, "keys", map[string][]byte{"key": []byte("value")})
-	st := settle(p, scratch("s"), grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: "keys", Owner: "1000:100"},
+	origin := newWorkspace(t, onServer, "userns")
+	st := settle(p, origin, grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: "keys", Owner: "1000:100"},
 		export(address, "/squash", "export", grant.ReadWrite), grant.Mount{Kind: grant.KindHome, Source: "userns", Target: "home"}, copyOf("userns", "copy"))
 	for _, target := range []string{"export", "home", "copy"} {
 		if len(st.Mounted) != 2 || st.Failed[target] != grant.CodePodUnsupported || !strings.Contains(st.Messages[target], "in a bucket") {
@@ -64,11 +65,12 @@ func inUserNamespace(t *testing.T) {
 	must(t, p.Ctr.WriteFile(in+"s/gone", nil, 0o600))
 	must(t, unix.Setxattr(filepath.Join(p.VolumePath(), "s/file"), "system.posix_acl_access", aclFor(first+7), 0))
 
-	fork := scratch("fork")
-	fork.Snapshot = requestSnapshot(t, p, onServer, "s")
-	awaitSnapshot(p, fork.Snapshot)
-	mustMount(q, fork)
-	must(t, q.Ctr.AsUser(1000, 100).WriteFile(in+"fork/file", []byte("fork"), 0o600))
-	must(t, q.Ctr.AsUser(1000, 100).Remove(in+"fork/gone"))
-	reads(t, q.Ctr.AsUser(7, 7), "fork/file", "fork")
+	suspend(p)
+	for _, m := range forkAndCopy(t, onServer, origin) {
+		mustMount(q, m)
+		must(t, q.Ctr.AsUser(1000, 100).WriteFile(in+m.Target+"/file", []byte("changed"), 0o600))
+		must(t, q.Ctr.AsUser(1000, 100).Remove(in+m.Target+"/gone"))
+		reads(t, q.Ctr.AsUser(7, 7), m.Target+"/file", "changed")
+	}
+	discardAll(q)
 }

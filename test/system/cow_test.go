@@ -41,7 +41,6 @@ type cowPod struct {
 	t    *testing.T
 	port string
 	arm  string // see agentOptions
-	kept string // the ID of that copy
 }
 
 func scratch(target string) grant.Mount {
@@ -56,8 +55,7 @@ func newCowPod(t *testing.T, c *cluster, point string) *cowPod {
 	p := &cowPod{pod: n.run("sandbox"), t: t, arm: filepath.Join(t.TempDir(), "arm")}
 	p.startAgent(agentOptions{die: point, arm: p.arm, watch: true})
 	p.grant(scratch("kept"))
-	p.kept = p.copyAt("kept").ID
-	p.write("kept/" + tracedDir + "/file")
+	p.write("kept/file")
 	return p
 }
 
@@ -123,44 +121,25 @@ func (p *cowPod) inStore(ref string) recordstest.Dir {
 	return recordstest.Dir{Volume: p.n.SharedVolume, Namespace: p.n.namespace, Ref: ref}
 }
 
-// requestSnapshot acts as the controller.
-func (p *cowPod) requestSnapshot() {
-	must(p.t, p.inStore(snapshotRef).Create(p.t.Context(), records.KindSnapshot))
-	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: {Target: "kept", Copy: p.kept}}.Encode()})
-}
-
-func (p *cowPod) snapshotStatus() grant.SnapshotStatus {
-	now, err := p.get()
-	must(p.t, err)
-	return grant.DecodeSnapshotStatuses(now.Annotations[p.n.c.names.SnapshotStatus])[snapshotRef]
-}
-
-func (p *cowPod) awaitSnapshot() {
+// mountWorkspace creates a workspace, mounts it at "w", and writes the file "old" into its tracedDir.
+func (p *cowPod) mountWorkspace() grant.Mount {
 	p.t.Helper()
-	eventually(p.t, "the snapshot", func() string { return unless(p.snapshotStatus().Done(), "it is pending") })
-	status := p.snapshotStatus()
-	dir := p.inStore(snapshotRef)
-	head, err := dir.Series().Head(p.t.Context())
-	must(p.t, err)
-	files, err := os.ReadDir(dir.Path() + "/packs")
-	isStored := status.Digest != "" && status.Digest == head.Newest().Root.String()
-	if err != nil || !isStored || len(files) != len(head.Packs) {
-		p.t.Fatalf("the status is %+v, and the claim has %+v with %v, %v", status, head, files, err)
-	}
-	p.mustHaveNoHalfSnapshot()
+	must(p.t, p.inStore(workspaceRef).Create(p.t.Context(), records.KindWorkspace))
+	m := scratch("w")
+	m.Workspace = workspaceRef
+	p.grant(scratch("kept"), m)
+	p.write("w/" + tracedDir + "/old")
+	return m
 }
 
-// mustHaveNoHalfSnapshot checks that the snapshot is complete, if its record has a checkpoint.
-func (p *cowPod) mustHaveNoHalfSnapshot() {
+// takeSnapshot saves a new workspace, and acts as the controller. It returns the snapshot's digest.
+func (p *cowPod) takeSnapshot() string {
 	p.t.Helper()
-	opened, err := checkpoints.Open(p.t.Context(), checkpoints.Ref{Series: p.inStore(snapshotRef).Series()})
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, checkpoints.ErrNoCheckpoint) {
-		return
-	}
+	p.mountWorkspace()
+	p.suspend()
+	head, err := p.inStore(snapshotRef).CreateSnapshot(p.t.Context(), p.inStore(workspaceRef))
 	must(p.t, err)
-	defer opened.Close()
-	must(p.t, view.ExportFile(p.t.Context(), io.Discard, opened.Content, tracedDir+"/file"))
-	p.mustBeIntact(snapshotRef)
+	return head.Newest().Root.String()
 }
 
 // mustBeIntact reads all that the store has of a snapshot or a workspace.
@@ -172,7 +151,7 @@ func (p *cowPod) mustBeIntact(ref string) {
 	}
 }
 
-// ioctl acts on the filesystem of the copy "kept".
+// ioctl acts on the filesystem of the workspace.
 func (p *cowPod) ioctl(request uint) error {
 	p.t.Helper()
 	uppers, _ := filepath.Glob(filepath.Join(p.n.Root, "cow/copies/*/disk/upper", tracedDir))
@@ -185,7 +164,7 @@ func (p *cowPod) ioctl(request uint) error {
 	return unix.IoctlSetInt(int(dir.Fd()), request, 0)
 }
 
-// isFrozen briefly freezes the copy, so no snapshot may be about to do that.
+// isFrozen briefly freezes the workspace, so no save may be about to do that.
 func (p *cowPod) isFrozen() bool {
 	p.t.Helper()
 	err := p.ioctl(fiFreeze)
@@ -212,13 +191,12 @@ func (p *cowPod) hasMetric(name string, value int64) bool {
 }
 
 // awaitCopies waits until the node has the directories, loop devices and budget of count copies, none of
-// them a fork, and nothing of any other.
+// them above an unpacked layer, and nothing of any other.
 func (p *cowPod) awaitCopies(count int) {
 	p.t.Helper()
 	root := filepath.Join(p.n.Root, "cow")
 	eventually(p.t, fmt.Sprint(count, " copies"), func() string {
 		dirs, _ := filepath.Glob(root + "/copies/*")
-		temporary, _ := filepath.Glob(root + "/snapshots/jobs/*")
 		devices, _ := filepath.Glob("/sys/block/loop*/loop/backing_file")
 		devices = slices.DeleteFunc(devices, func(path string) bool {
 			backing, _ := os.ReadFile(path)
@@ -228,8 +206,8 @@ func (p *cowPod) awaitCopies(count int) {
 		mounts, err := p.n.Mounts()
 		must(p.t, err)
 		mounts = slices.DeleteFunc(mounts, func(m mnt.Mount) bool { return !mnt.Within(root, m.Point) })
-		if len(dirs) != count || len(temporary) > 0 || len(devices) != count || len(mounts) != 2*count {
-			return fmt.Sprintf("the node has %v, %v, %v and %v", dirs, temporary, devices, mounts)
+		if len(dirs) != count || len(devices) != count || len(mounts) != 2*count {
+			return fmt.Sprintf("the node has %v, %v and %v", dirs, devices, mounts)
 		}
 		return unless(p.hasMetric("cow_used_bytes", int64(count)*grant.MinSize), "another budget is used")
 	})
@@ -259,22 +237,22 @@ func copiesAreReported(t *testing.T, c *cluster) {
 }
 
 func killedWhileFrozen(t *testing.T, c *cluster) {
-	// A snapshot reads the copy twice, and the second time it is frozen.
+	// A first save reads the copy twice, and the second time it is frozen.
 	p := newCowPod(t, c, "hang:"+opensTracedDir+":2")
+	m := p.mountWorkspace()
 	p.start()
-	p.requestSnapshot()
+	isSaved := p.requestSave(1)
 	eventually(t, "the agent to hang", func() string { return unless(p.n.agent.calls()[armedCall+opensTracedDir] == 2, "it does not") })
 	if !p.isFrozen() {
 		t.Fatal("the copy is not frozen")
 	}
 	p.n.agent.Kill()
 	eventually(t, "the copy to be thawed without an agent", func() string { return unless(!p.isFrozen(), "it is frozen") })
-	p.write("kept/after")
+	p.write("w/new")
 
 	// If the watchdog is killed too, the next agent thaws the copy.
 	must(t, p.ioctl(fiFreeze))
 	p.startAgent(agentOptions{})
-	p.awaitSnapshot()
-	p.delete()
-	p.awaitCopies(0)
+	eventually(t, "the save", func() string { return unless(isSaved(), "it has no result") })
+	p.mustHaveStored(m)
 }

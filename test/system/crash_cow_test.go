@@ -12,10 +12,9 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-// cowChange is a change of the target "work", or a snapshot of "kept", during which an agent is killed.
+// cowChange is a change of the target "work" during which an agent is killed.
 type cowChange struct {
 	from, to []grant.Mount // besides "kept"; the file work/old is written before the change
-	snapshot bool          // the change is to take a snapshot
 	discard  bool          // the change also discards the copy at "work"
 	files    map[string]bool
 }
@@ -23,17 +22,16 @@ type cowChange struct {
 func cowChanges() map[string]cowChange {
 	work := scratch("work")
 	work.Kind, work.Source = grant.KindSharedFolder, "datasets/cats"
-	remounted, fork := work, scratch("work")
-	remounted.AllowExec, fork.Snapshot = true, snapshotRef
+	remounted, ofSnapshot := work, scratch("work")
+	remounted.AllowExec, ofSnapshot.Snapshot = true, snapshotRef
 	only := func(m grant.Mount) []grant.Mount { return []grant.Mount{m} }
 	return map[string]cowChange{
-		"create":   {to: only(work)},
-		"remount":  {from: only(work), to: only(remounted), files: map[string]bool{"work/old": true}},
-		"reset":    {from: only(work), to: only(work), discard: true, files: map[string]bool{"work/old": false}},
-		"revoke":   {from: only(work)},
-		"discard":  {from: only(work), discard: true},
-		"snapshot": {snapshot: true},
-		"fork":     {to: only(fork), files: map[string]bool{"work/" + tracedDir + "/file": true}},
+		"create":  {to: only(work)},
+		"remount": {from: only(work), to: only(remounted), files: map[string]bool{"work/old": true}},
+		"reset":   {from: only(work), to: only(work), discard: true, files: map[string]bool{"work/old": false}},
+		"revoke":  {from: only(work)},
+		"discard": {from: only(work), discard: true},
+		"unpack":  {to: only(ofSnapshot), files: map[string]bool{"work/" + tracedDir + "/old": true}},
 	}
 }
 
@@ -76,7 +74,6 @@ func killedWhileChangingCopies(t *testing.T, c *cluster) {
 							killed.Add(1)
 						}
 						p.n.agent.Kill()
-						p.mustHaveNoHalfSnapshot()
 						if next == "finished" {
 							change.finish(p)
 						} else {
@@ -90,7 +87,7 @@ func killedWhileChangingCopies(t *testing.T, c *cluster) {
 }
 
 func cowPoints(calls map[string]int) (points []string) {
-	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(copyCalls())), []string{opensTracedDir, "WriteStatus", "WorkspaceReports", "SnapshotStatus"})
+	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(copyCalls())), []string{opensTracedDir, "WriteStatus", "WorkspaceReports"})
 	for _, op := range slices.Sorted(slices.Values(ops)) {
 		for nth := range calls[armedCall+op] {
 			points = append(points, fmt.Sprintf("before:%s:%d", op, nth+1))
@@ -108,8 +105,7 @@ func (ch cowChange) run(t *testing.T, c *cluster, point string) *cowPod {
 		p.write("work/old")
 	}
 	if len(ch.to) > 0 && ch.to[0].Snapshot != "" {
-		p.requestSnapshot()
-		p.awaitSnapshot()
+		p.takeSnapshot()
 	}
 	work := p.copyAt("work")
 	if ch.discard {
@@ -117,13 +113,9 @@ func (ch cowChange) run(t *testing.T, c *cluster, point string) *cowPod {
 	}
 	p.start()
 	done := func() bool { return p.ready() != nil }
-	switch {
-	case ch.snapshot:
-		p.requestSnapshot()
-		done = func() bool { return p.snapshotStatus().Done() }
-	case ch.discard:
+	if ch.discard {
 		done = p.discard(work)
-	default:
+	} else {
 		p.ask(withKept(ch.to)...)
 	}
 	eventually(t, "the agent to die or to finish", func() string { return unless(!p.n.agent.Alive() || done(), "neither") })
@@ -140,9 +132,6 @@ func (ch cowChange) finish(p *cowPod) {
 	}
 	p.startAgent(agentOptions{})
 	p.grant(withKept(ch.to)...)
-	if ch.snapshot {
-		p.awaitSnapshot()
-	}
 	for path, want := range ch.files {
 		p.mustFind(path, want)
 	}
@@ -165,7 +154,6 @@ func (p *cowPod) listWork() []string {
 // withdraw revokes the target and deletes the snapshot while no agent runs.
 func (ch cowChange) withdraw(p *cowPod) {
 	p.t.Helper()
-	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: nil})
 	must(p.t, os.RemoveAll(p.inStore(snapshotRef).Path()))
 	asked := p.ask(scratch("kept"))
 	p.startAgent(agentOptions{})
@@ -186,8 +174,7 @@ func (p *cowPod) end(ch cowChange) {
 	done := p.discard(p.copyAt("work"))
 	eventually(p.t, "the discard", func() string { return unless(done(), "the copy is listed") })
 	p.awaitCopies(1)
-	eventually(p.t, "the copy to be thawed", func() string { return unless(!p.isFrozen(), "it is frozen") })
-	p.mustFind("kept/"+tracedDir+"/file", true)
+	p.mustFind("kept/file", true)
 	p.delete()
 	p.awaitCopies(0)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-const workspaceRef = "ada@w1"
+const workspaceRef, forkRef = "ada@w1", "attempt@f1"
 
 // workspaceSteps returns what an agent is killed during. Each starts with a mounted workspace that has the unsaved
 // file w/new, calls start before the step, and returns a function that reports whether it is complete.
@@ -29,8 +29,7 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 		"prune": func(p *cowPod, m grant.Mount) func() bool {
 			for number := range int64(3) {
 				p.write(fmt.Sprint("w/", number))
-				isSaved := p.requestSave(number + 1)
-				eventually(p.t, "the save", func() string { return unless(isSaved(), "it has no result") })
+				p.saveAndWait(number + 1)
 			}
 			p.suspend()
 			dir := p.inStore(workspaceRef)
@@ -40,11 +39,26 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 			return func() bool { return p.head().Pruned.Packs > 0 }
 		},
 		"rewind": func(p *cowPod, _ grant.Mount) func() bool {
-			isSaved := p.requestSave(1)
-			eventually(p.t, "the save", func() string { return unless(isSaved(), "it has no result") })
+			p.saveAndWait(1)
 			p.write("w/present")
 			p.start()
 			return p.requestRewind(p.head().Newest().Number)
+		},
+		"fork": func(p *cowPod, m grant.Mount) func() bool {
+			p.createFork()
+			p.start()
+			p.ask(scratch("kept"), m, forkMount())
+			return func() bool { return p.copyAt("fork").Mounted }
+		},
+		"promote": func(p *cowPod, m grant.Mount) func() bool {
+			p.createFork()
+			p.grant(scratch("kept"), m, forkMount())
+			p.write("fork/promoted")
+			p.grant(scratch("kept"), m)
+			eventually(p.t, "the fork's final save", func() string { return unless(p.copyAt("fork").ID == "", "the copy is listed") })
+			p.write("w/present")
+			p.start()
+			return p.requestPromotion()
 		},
 		"final save": func(p *cowPod, _ grant.Mount) func() bool {
 			p.start()
@@ -66,10 +80,41 @@ func (p *cowPod) requestSave(number int64) (done func() bool) {
 	return func() bool { return p.report(id).Requested.Number == number }
 }
 
+func (p *cowPod) saveAndWait(number int64) {
+	p.t.Helper()
+	isSaved := p.requestSave(number)
+	eventually(p.t, "the save", func() string { return unless(isSaved(), "it has no result") })
+}
+
+// createFork saves "w", and forks that checkpoint as the controller does.
+func (p *cowPod) createFork() {
+	p.t.Helper()
+	p.saveAndWait(1)
+	must(p.t, p.inStore(forkRef).CreateFork(p.t.Context(), p.inStore(workspaceRef)))
+}
+
+func forkMount() grant.Mount {
+	m := scratch("fork")
+	m.Workspace = forkRef
+	return m
+}
+
+// requestPromotion asks for the fork's newest checkpoint, and returns a function that reports whether that has a result.
+func (p *cowPod) requestPromotion() (done func() bool) {
+	head, err := p.inStore(workspaceRef).RequestPromotion(p.t.Context(), p.inStore(forkRef))
+	must(p.t, err)
+	return p.handOver(head)
+}
+
 // requestRewind is like requestSave, for a rewind to the checkpoint with this number.
 func (p *cowPod) requestRewind(target int64) (done func() bool) {
 	head, err := p.inStore(workspaceRef).RequestRewind(p.t.Context(), target)
 	must(p.t, err)
+	return p.handOver(head)
+}
+
+// handOver makes the agent read the pending rewind in head.
+func (p *cowPod) handOver(head records.Record) (done func() bool) {
 	p.annotate(map[string]*string{p.n.c.names.SaveRequests: grant.SaveRequests{head.Writer.ID: {Record: head.Number}}.Encode()})
 	return func() bool { return p.report(head.Writer.ID).Rewind == head.Rewind.Request }
 }
@@ -86,12 +131,13 @@ func (p *cowPod) head() records.Record {
 	return head
 }
 
-// mustHaveBothStates waits until the copy with this ID has the result of the step "rewind", and undoes that.
-func (p *cowPod) mustHaveBothStates(writer string) {
+// mustHaveBothStates waits until the copy with this ID has the result of a rewind or a promotion, and undoes that.
+func (p *cowPod) mustHaveBothStates(writer string, isPromotion bool) {
 	p.t.Helper()
 	eventually(p.t, "the rewind", func() string { return unless(p.report(writer).Rewind == 1, "it has no result") })
 	p.mustFind("w/new", true)
 	p.mustFind("w/present", false)
+	p.mustFind("w/promoted", isPromotion)
 	isUndone := p.requestRewind(p.head().Rewind.Previous.Number)
 	eventually(p.t, "the second rewind", func() string { return unless(isUndone(), "it has no result") })
 	p.mustFind("w/present", true)
@@ -110,11 +156,8 @@ func (p *cowPod) suspend() {
 
 func runWorkspaceStep(t *testing.T, c *cluster, name, point string) (*cowPod, grant.Mount) {
 	t.Helper()
-	p, m := newCowPod(t, c, point), scratch("w")
-	must(t, p.inStore(workspaceRef).Create(t.Context(), records.KindWorkspace))
-	m.Workspace = workspaceRef
-	p.grant(scratch("kept"), m)
-	p.write("w/" + tracedDir + "/old")
+	p := newCowPod(t, c, point)
+	m := p.mountWorkspace()
 	p.suspend()
 	p.grant(scratch("kept"), m)
 	p.write("w/new")
@@ -136,6 +179,9 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 			if name == "rewind" { // the links are those of a pack, of its record, and of the rewind's record
 				points = []string{"before:linkat:3", "before:linkat:2", "before:move_mount:1"}
 			}
+			if name == "promote" { // as for a rewind, but the fork's chunks and their record precede the last link
+				points = []string{"before:linkat:4", "before:linkat:5"}
+			}
 			if soak.Enabled() {
 				whole, _ := runWorkspaceStep(t, c, name, "")
 				points = cowPoints(whole.n.agent.calls())
@@ -155,26 +201,40 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 						killed.Add(1)
 					}
 					p.n.agent.Kill()
-					writer := p.head().Writer.ID
-					if i%2 == 1 {
-						p.ask(scratch("kept"))
-					}
-					p.startAgent(agentOptions{})
-					switch {
-					case name == "rewind" && i%2 == 1:
-						p.suspend()
-						p.grant(scratch("kept"), m)
-						p.mustHaveBothStates(p.head().Writer.ID)
-					case name == "rewind":
-						p.mustHaveBothStates(writer)
-					case i%2 == 0:
-						p.grant(scratch("kept"), m)
-						p.mustFind("w/new", true)
-					}
+					p.restartAfter(name, m, i%2 == 1)
 					p.mustHaveStored(m)
 				})
 			}
 		})
+	}
+}
+
+// restartAfter starts the next agent, which may find the entries revoked, and checks the result of a step.
+func (p *cowPod) restartAfter(step string, m grant.Mount, isRevoked bool) {
+	p.t.Helper()
+	writer := p.head().Writer.ID
+	if isRevoked {
+		p.ask(scratch("kept"))
+	}
+	p.startAgent(agentOptions{})
+	switch {
+	case step == "rewind", step == "promote":
+		if isRevoked {
+			p.suspend()
+			p.grant(scratch("kept"), m)
+			writer = p.head().Writer.ID
+		}
+		p.mustHaveBothStates(writer, step == "promote")
+	case step == "fork":
+		if isRevoked {
+			p.suspend()
+		}
+		p.grant(scratch("kept"), m, forkMount())
+		p.mustFind("fork/new", true)
+		p.mustFind("fork/"+tracedDir+"/old", true)
+	case !isRevoked:
+		p.grant(scratch("kept"), m)
+		p.mustFind("w/new", true)
 	}
 }
 

@@ -97,7 +97,7 @@ func TestSystem(t *testing.T) {
 		"a rebooted node":                            rebootedNode,
 		"state from before a reboot is not trusted":  rebootedAroundATree,
 		"without a claim it serves the other kinds":  withoutClaim,
-		"a kill loses no copy and no snapshot":       killedWhileChangingCopies,
+		"a kill loses no copy":                       killedWhileChangingCopies,
 		"a kill loses nothing of a workspace":        killedWhileMovingAWorkspace,
 		"a frozen copy is thawed without an agent":   killedWhileFrozen,
 		"copies are in metrics and gateway":          copiesAreReported,

@@ -65,9 +65,7 @@ func newEdited(t *testing.T, c *cluster) *edited {
 		}
 	})
 	e.start()
-	e.origin.requestSnapshot()
-	e.origin.awaitSnapshot()
-	e.digest = e.origin.snapshotStatus().Digest
+	e.digest = e.origin.takeSnapshot()
 	e.origin.delete()
 	e.toggleSnapshot()
 	return e
@@ -167,7 +165,7 @@ func (e *edited) applyBinding(name string, b modelBinding) {
 			m.Empty = &v1alpha1.EmptySource{}
 		case baseDataset:
 			m.SharedFolder = &v1alpha1.SharedFolderSource{Path: datasetPath}
-		case baseFork:
+		case baseSnapshot:
 			m.Snapshot = &v1alpha1.SnapshotSource{Name: snapshotName}
 		}
 		spec.Mounts = append(spec.Mounts, m)
@@ -218,7 +216,7 @@ func (e *edited) toggleSnapshot() {
 	}
 	s := &v1alpha1.MountSnapshot{
 		ObjectMeta: metav1.ObjectMeta{Namespace: e.n.namespace, Name: snapshotName},
-		Spec:       v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: e.origin.name}, Target: "kept"},
+		Spec:       v1alpha1.MountSnapshotSpec{Workspace: &v1alpha1.WorkspaceRef{Name: "origin"}},
 	}
 	must(e.t, e.api.Create(e.t.Context(), s))
 	id := "copy-" + string(s.UID)

@@ -19,14 +19,14 @@ import (
 var (
 	randomUsers    = []string{"ada", "bob"}
 	randomTargets  = []string{"work", "typo"}
-	randomBases    = []string{baseEmpty, baseDataset, baseFork}
+	randomBases    = []string{baseEmpty, baseDataset, baseSnapshot}
 	randomTeams    = []string{"red", "blue"}
 	randomPods     = []string{"one", "two"}
 	randomBindings = []string{"a", "b", "c"}
 )
 
 const (
-	baseEmpty, baseDataset, baseFork = "empty", "dataset", "fork" // the fork is of an empty base
+	baseEmpty, baseDataset, baseSnapshot = "empty", "dataset", "snapshot" // the snapshot is of an empty base
 
 	changePrefix = "change-"
 )
@@ -203,12 +203,12 @@ func (m *model) discardOneOf(p *modelPod) {
 func (m *model) candidates(p *modelPod, target string) (allowed []request, required bool) {
 	for _, b := range m.bindings {
 		r := request{target, b.user, b.bases[target]}
-		access := request{user: b.user, base: strings.Replace(r.base, baseFork, baseEmpty, 1)}
+		access := request{user: b.user, base: strings.Replace(r.base, baseSnapshot, baseEmpty, 1)}
 		if r.base == "" || b.pods != p.name && b.pods != p.team || m.denied[access] {
 			continue
 		}
 		c := p.copies[r]
-		allowed, required = append(allowed, r), required || r.base != baseFork || m.snapshot != nil || c != nil && !c.discarded
+		allowed, required = append(allowed, r), required || r.base != baseSnapshot || m.snapshot != nil || c != nil && !c.discarded
 	}
 	return allowed, required
 }
@@ -228,7 +228,7 @@ func requestAt(set grant.Set, target string) (r request, granted bool) {
 	}
 	switch {
 	case entry.Snapshot != "":
-		r.base = baseFork
+		r.base = baseSnapshot
 	case entry.Kind == grant.KindSharedFolder:
 		r.base = baseDataset
 	}
@@ -310,10 +310,10 @@ func (m *model) checkAndChange(p *modelPod, r request, status grant.Status, step
 	c := p.copies[r]
 	files, err := p.ctr.ReadDir(in + r.target)
 	must(m.t, err)
-	forked := slices.Contains(files, tracedDir)
+	isOfSnapshot := slices.Contains(files, tracedDir)
 	files = slices.DeleteFunc(files, func(name string) bool { return !strings.HasPrefix(name, changePrefix) })
-	if slices.Sort(files); !slices.Equal(files, c.files) || mounted.ID != c.id || forked != (r.base == baseFork) {
-		m.t.Fatalf("step %d: %v in %s is the copy %s with %v (forked: %v), want %s with %v", step, r, p.name, mounted.ID, files, forked, c.id, c.files)
+	if slices.Sort(files); !slices.Equal(files, c.files) || mounted.ID != c.id || isOfSnapshot != (r.base == baseSnapshot) {
+		m.t.Fatalf("step %d: %v in %s is the copy %s with %v (from the snapshot: %v), want %s with %v", step, r, p.name, mounted.ID, files, isOfSnapshot, c.id, c.files)
 	}
 	name := fmt.Sprintf("%s%04d-%s-%s-%s", changePrefix, step, p.name, r.user, r.base)
 	p.write(r.target + "/" + name)

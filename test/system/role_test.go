@@ -210,10 +210,6 @@ func (a tracedAPI) WriteWorkspaceReports(ctx context.Context, pod plan.Pod, repo
 	return a.w.around("WorkspaceReports", func() error { return a.API.WriteWorkspaceReports(ctx, pod, reports) })
 }
 
-func (a tracedAPI) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, status *string) error {
-	return a.w.around("SnapshotStatus", func() error { return a.API.WriteSnapshotStatus(ctx, pod, status) })
-}
-
 func (a tracedAPI) LivePod(ctx context.Context, ref plan.Ref) (pod plan.Pod, found bool, err error) {
 	err = a.w.around("Confirm", func() (err error) { pod, found, err = a.API.LivePod(ctx, ref); return err })
 	return pod, found, err

@@ -26,7 +26,7 @@ func watchedCalls() map[uintptr]string {
 	}
 }
 
-// copyCalls are the further system calls that change a copy or a snapshot. ioctl(2) is not among them:
+// copyCalls are the further system calls that change a copy or the store. ioctl(2) is not among them:
 // the watchdog of a freeze inherits the filter, and its watched calls fail once the agent is dead.
 func copyCalls() map[uintptr]string {
 	return map[uintptr]string{unix.SYS_FALLOCATE: "fallocate", unix.SYS_TRUNCATE: "truncate", unix.SYS_FSYNC: "fsync", unix.SYS_SYNCFS: "syncfs", unix.SYS_LINKAT: "linkat"}

@@ -40,6 +40,7 @@ func workspaceInABucket(t *testing.T, c *cluster, api client.Client) {
 	w.awaitStatus("the mount", func(s v1alpha1.WorkspaceStatus) bool { return s.Writer != "" && w.copyAt("w").Mounted })
 	w.write("w/saved")
 	w.save()
+	forked := v1alpha1.ForkSource{Workspace: w.workspace.Name, Checkpoint: w.workspace.Status.Checkpoint.Number}
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: w.meta("first")}
 	snapshot.Spec.Workspace = &v1alpha1.WorkspaceRef{Name: w.workspace.Name}
 	must(t, api.Create(t.Context(), snapshot))
@@ -61,13 +62,17 @@ func workspaceInABucket(t *testing.T, c *cluster, api client.Client) {
 	w.eraseDisk()
 	w.startAgentOnBucket()
 	w.binding = &v1alpha1.MountBinding{ObjectMeta: w.meta("again"), Spec: w.binding.Spec}
-	w.binding.Spec.Mounts = append(w.binding.Spec.Mounts, v1alpha1.Mount{Target: "fork", Snapshot: &v1alpha1.SnapshotSource{Name: snapshot.Name}})
+	w.binding.Spec.Mounts = append(w.binding.Spec.Mounts,
+		v1alpha1.Mount{Target: "copy", Snapshot: &v1alpha1.SnapshotSource{Name: snapshot.Name}},
+		v1alpha1.Mount{Target: "fork", Workspace: &v1alpha1.WorkspaceSource{Name: "attempt", Template: &v1alpha1.WorkspaceTemplate{Fork: &forked}}})
 	must(t, api.Create(t.Context(), w.binding))
 	w.awaitReady(w.binding, &w.binding.Status.Conditions, v1alpha1.ReasonMounted, "")
 	w.mustFind("w/saved", true)
 	w.mustFind("w/last", true)
-	w.mustFind("fork/saved", true)
-	w.mustFind("fork/last", false)
+	for _, target := range []string{"copy", "fork"} {
+		w.mustFind(target+"/saved", true)
+		w.mustFind(target+"/last", false)
+	}
 	w.end()
 
 	dir := "prefix/" + w.n.namespace + "/" + w.workspace.Status.StoreID + "/"

@@ -33,6 +33,7 @@ func testSnapshots(t *testing.T, api client.WithWatch) {
 		"the policy and the author are checked":                    accessIsChecked,
 		"only a workspace's user may take its snapshot":            onlyOwnWorkspaces,
 		"the newest checkpoint is taken, after a final save":       newestIsTaken,
+		"that of a fork outlives the fork and its parent":          snapshotOfFork,
 		"the status names a Secret only if the base needs it":      baseIsRecorded,
 		"a status that the API server refuses is a failure":        statusIsInvalid,
 		"a user's stored bytes are limited":                        storedBytesAreLimited,
@@ -128,6 +129,20 @@ func newestIsTaken(f *workspaces) {
 	if f.expectFiles(s, "last"); strings.Contains(s.ReadyCondition().Message, warning) {
 		f.Errorf("the condition is %+v", s.ReadyCondition())
 	}
+}
+
+func snapshotOfFork(f *workspaces) {
+	parent := f.filled("16Mi", temporary)
+	f.save(f.store.SeriesOf(parent), "inherited", 1)
+	fork := f.fork(parent)
+	f.save(f.store.SeriesOf(parent), "later", 1)
+	f.save(f.store.SeriesOf(fork).Recovered("lost"), "recovered", 1)
+	f.expectFiles(f.snapshotOf(fork, "lost"), "inherited", "recovered")
+	s := f.snapshotOf(fork, "")
+	f.expect(s, v1alpha1.ReasonStored, "")
+	f.deleteTemporary(fork)
+	f.deleteTemporary(parent)
+	f.expectFiles(s, "file", "inherited")
 }
 
 // filledOnGit returns a workspace whose spec names a Secret. Its Git base is not stored if base is nil.
