@@ -216,4 +216,5 @@ class Agent:
             return {"failure": {"code": f"NODE_MOUNT_GATEWAY_{self.save_failure}", "message": "the node's details"}}
         if not read_head(directory := self._directory(copy["workspace"])).get("checkpoints"):
             store_files(directory, {})
-        return {}
+        newest = read_head(directory)["checkpoints"][-1]
+        return {"checkpoint": {"number": newest["number"], "digest": newest["root"]}}

@@ -263,7 +263,7 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (lambda w: w.mount(NOTES).snapshot(w.pod, "notes"), "NotAWorkspaceError NotAWorkspace", "notes: .*this user", ""),
     (parent_is_deleted, "CheckpointPinnedError CheckpointPinned", ".*: fork-", r"delete_workspace\(\)"),
     (lambda w: w.mount(HOME).reset(w.pod, "agent", user="ada"), "MountError CopyNotFound", "agent: no call", "Empty"),
-    (snapshot_fails, "MountError SnapshotFailed", ".*checkpoint", r"snapshot\(\) again"),
+    (snapshot_fails, "MountError SnapshotFailed", ".*damaged files", r"snapshot\(\) again"),
     (lambda w: w.client.workspace("typo"), "MountError WorkspaceNotFound", ".*no workspace 'typo'", "Correct the name"),
     (workspace_is_being_deleted, "MountError Terminating", "work: .* is being deleted", r"unmount\(\)"),
     (save_fails, "MountError SaveFailed", "the node's details", r"save_workspace\(\)"),
