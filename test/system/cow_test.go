@@ -21,7 +21,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
-	"github.com/datalayer/node-mounts/internal/store/layer/view"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/test/ports"

@@ -269,7 +269,7 @@ func podSecurityChecks() []Check {
 		},
 		{
 			Name:     "Policy users exec only into own Pods",
-			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts, mount into it and take snapshots of it; or may read every Pod, whose environment can have a token.",
+			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts and mount into it; or may read every Pod, whose environment can have a token.",
 			Remedy:   "Limit create on pods/exec, and get, list and watch on pods, to each user's own Pods with resourceNames, or give each user a namespace.",
 			Security: true,
 			evaluate: checkExecIsPerPod,
