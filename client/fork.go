@@ -141,16 +141,18 @@ func (c *Workspaces) undoFork(ctx context.Context, desired *v1alpha1.MountBindin
 	return c.purge(ctx, w)
 }
 
-// withdraw deletes a binding, if it exists. It first gives the controller time to confirm that the mounts are gone, so
-// that their templates create nothing afterwards.
+// withdraw deletes a binding, if it exists. It first gives the controller time to see the binding without its mounts,
+// so that their templates create nothing afterwards.
 func (c *MountBindings) withdraw(ctx context.Context, namespace, name string) error {
 	binding, err := c.Get(ctx, namespace, name)
 	if err != nil {
 		return ignoreNotFound(err)
 	}
-	unmountCtx, cancel := context.WithTimeout(ctx, withdrawTimeout)
-	defer cancel()
-	_ = c.Unmount(unmountCtx, binding) // without that confirmation, the deletion still revokes the mounts
+	if cleared, err := c.Clear(ctx, binding); err == nil {
+		waitCtx, cancel := context.WithTimeout(ctx, withdrawTimeout)
+		defer cancel()
+		_, _ = c.WaitAccepted(waitCtx, cleared) // whatever the result, the deletion revokes the mounts
+	}
 	return c.Delete(ctx, binding)
 }
 
