@@ -87,8 +87,8 @@ func (c *Workspaces) removePin(ctx context.Context, checkpoint Checkpoint, calle
 	_, err = c.follow(ctx, w, func(w *v1alpha1.Workspace) bool {
 		pin := pinStatus(w, number)
 		hasEnded := pin.Reason == "" || pin.Adopted
-		isPinnedAgain := requestsPin(w, number)
-		return hasCurrentStatus(w) && (hasEnded || isPinnedAgain)
+		isSettled := hasEnded || requestsPin(w, number) // another caller may have pinned it again
+		return hasCurrentStatus(w) && isSettled
 	})
 	return err
 }

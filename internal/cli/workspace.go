@@ -33,11 +33,15 @@ func (o *operation) workspaceAt(ctx context.Context, target string) (string, err
 	if m.Workspace != "" {
 		return refName(m.Workspace), nil
 	}
+	// Without the controller or a store, the hints below would not help.
+	if _, err := o.identify(ctx, ""); err != nil {
+		return "", err
+	}
+	if err := o.workspaces().CheckStore(ctx, o.namespace); err != nil {
+		return "", err
+	}
 	if m.Target == "" {
 		return "", cmdline.WithHint(fmt.Errorf("not granted: %s", target), o.statusCommand()+" shows the mounts")
-	}
-	if err := o.workspaces().CheckStore(ctx, o.namespace); err != nil { // the hint below would not work then
-		return "", err
 	}
 	hint := "a workspace starts from a repository, an image, a snapshot or nothing: see --workspace and --temporary in `node-mounts grant --help`"
 	if info, _ := m.Kind.Info(); info.Snapshots {
