@@ -101,7 +101,7 @@ func (w *storeReadsWorld) rewindMounted(p *remotePod, checkpoint int64) {
 }
 
 func (w *storeReadsWorld) rewindUnmounted(checkpoint int64) {
-	head, err := checkpoints.Rewind(w.b.Context(), w.series, w.requestRewind(checkpoint).Rewind.Request)
+	head, err := checkpoints.Rewind(w.b.Context(), w.series, w.requestRewind(checkpoint).Rewind.Request, nil)
 	must(w.b, err)
 	w.requireRewound(head)
 }

@@ -18,6 +18,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	"k8s.io/client-go/tools/record"
 	"k8s.io/utils/clock"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -55,6 +56,9 @@ type Catalog struct {
 	RequestWorkspace func(ctrl.Request)
 	// IndexMemory is shared by the snapshots, checks, rewinds and drops that the controller carries out itself.
 	IndexMemory indexmemory.Budget
+	// MergeSlots limits the large merges of snapshots and promotions, each of which may take a quarter of the default memory
+	// limit. nil means no limit.
+	MergeSlots *semaphore.Weighted
 
 	clusterUID atomic.Pointer[string]
 	// pendingCommits maps the path of a directory to the number of its last record whose commit had no clear result.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sync/semaphore"
 	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/client-go/kubernetes"
@@ -109,6 +110,7 @@ func (s settings) runWorkspaces(ctx context.Context, restConfig *rest.Config, f 
 		Names: grant.NamesFor(s.prefix), Writer: m.GetClient(), Store: f.newStore(),
 		NamespaceStored: f.stored.Value(), GitCheckoutSize: f.gitCheckoutSize.Value(),
 		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Clock: clock.RealClock{},
+		MergeSlots: semaphore.NewWeighted(1),
 	}
 	if c.Reader, err = objects.APIReader(); err != nil {
 		return err

@@ -10,8 +10,6 @@
 package snapshots
 
 import (
-	"sync"
-
 	ctrl "sigs.k8s.io/controller-runtime"
 
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
@@ -26,8 +24,6 @@ type Reconciler struct {
 	Retention *retention.Reconciler
 
 	slots slots
-	// merging lets one layer.Merge run at a time, because its tables may take a quarter of the default memory limit.
-	merging sync.Mutex
 }
 
 // SetupWithManager registers the reconciler.

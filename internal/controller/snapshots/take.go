@@ -185,14 +185,8 @@ func (r *Reconciler) write(ctx context.Context, s *v1alpha1.MountSnapshot, from 
 		r.setReady(s, v1alpha1.ReasonInProgress, "writing the snapshot to the store")
 		return r.Writer.Status().Update(ctx, s) // this fails, and so ends the copy, if the snapshot was deleted
 	}
-	options := checkpoints.SnapshotOptions{MaxBytes: room, Progress: report, AdmitMerge: r.admitMerge}
+	options := checkpoints.SnapshotOptions{MaxBytes: room, Progress: report, MergeSlots: r.MergeSlots}
 	return checkpoints.Snapshot(ctx, ref, r.SeriesOf(s), options)
-}
-
-// admitMerge waits for the merges that were first. Each user has at most one of them.
-func (r *Reconciler) admitMerge(context.Context) (release func(), _ error) {
-	r.merging.Lock()
-	return r.merging.Unlock, nil
 }
 
 // explainWrite returns the error of write as a problem, unless a retry may succeed.

@@ -56,7 +56,9 @@ func (h historyWorker) rewind(ctx context.Context, req ctrl.Request) (ctrl.Resul
 	if h.Clock.Since(head.Rewind.RequestedAt) >= overdueAfter { // its caller no longer expects it
 		return ctrl.Result{}, fail(v1alpha1.ReasonRequestCanceled, fmt.Sprintf("the workspace controller has not carried out the request within %v", overdueAfter))
 	}
-	err = h.run(ctx, w, head, number, checkpoints.Rewind)
+	err = h.run(ctx, w, head, number, func(ctx context.Context, series records.Series, number int64) (records.Record, error) {
+		return checkpoints.Rewind(ctx, series, number, h.MergeSlots)
+	})
 	return resultForError(err, v1alpha1.ReasonRewindFailed, fail)
 }
 

@@ -117,7 +117,7 @@ func TestAFullForkIsPromotedIntoAnEmptyParentButNotIntoAFullOne(t *testing.T) {
 			suspend(winner)
 			head, err := inStore(n, workspaceRef).RequestPromotion(t.Context(), inStore(n, fork.Workspace))
 			must(t, err)
-			_, err = checkpoints.Rewind(t.Context(), inStore(n, workspaceRef).Series(), head.Rewind.Request)
+			_, err = checkpoints.Rewind(t.Context(), inStore(n, workspaceRef).Series(), head.Rewind.Request, nil)
 			must(t, err)
 			mustMount(p, parent)
 

@@ -3,14 +3,14 @@
 package checkpoints_test
 
 import (
-	"context"
 	"errors"
 	"io"
 	"io/fs"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
@@ -103,25 +103,13 @@ func TestASnapshotOfAForkIsSelfContainedWhileItAndItsParentPrune(t *testing.T) {
 	})
 }
 
-func TestASnapshotCopiesItsDataAfterItsTurnToMerge(t *testing.T) {
+func TestASnapshotOfAForkWaitsForNoLargeMerge(t *testing.T) {
 	t.Parallel()
 	_, fork := fourLayers(t)
-	var steps []string
 	to := newSeries(t, fork.series.Storage, records.KindSnapshot, "snapshot")
-	_, err := checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: fork.series}, to, checkpoints.SnapshotOptions{
-		MaxBytes: size,
-		AdmitMerge: func(context.Context) (func(), error) {
-			return func() { steps = append(steps, "release") }, nil
-		},
-		Progress: func(int64, int64) error {
-			steps = append(steps, "copy")
-			return nil
-		},
-	})
+	options := checkpoints.SnapshotOptions{MaxBytes: size, MergeSlots: semaphore.NewWeighted(0)}
+	_, err := checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: fork.series}, to, options)
 	check(t, err)
-	if steps = slices.Compact(steps); !slices.Equal(steps, []string{"release", "copy"}) {
-		t.Errorf("the steps were %q", steps)
-	}
 }
 
 func wantParentGone(t *testing.T, err error) {

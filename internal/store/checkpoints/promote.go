@@ -8,6 +8,8 @@ import (
 	"path"
 	"slices"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -42,13 +44,14 @@ func (w Writer) PrepareRewind(
 }
 
 // promoteReleased carries out the pending promotion of an unmounted workspace.
-func promoteReleased(ctx context.Context, series records.Series, head records.Record) (records.Record, error) {
+func promoteReleased(ctx context.Context, series records.Series, head records.Record, mergeSlots *semaphore.Weighted) (records.Record, error) {
 	if !head.Newest().Exists() { // a fork that was never mounted needs a state to return to
 		if _, err := SaveReleased(ctx, series, ""); err != nil {
 			return records.Record{}, err
 		}
 	}
 	return withControllerLock(ctx, series, func(w Writer) error {
+		w.MergeSlots = mergeSlots
 		target, _, err := w.PrepareRewind(ctx, head, func(int64, int64) {})
 		if err != nil {
 			return err
@@ -112,7 +115,7 @@ func (p *promotion) isRelated(head records.Record, parent records.Parent) bool {
 // enlarges an image by at least a quarter if a restore needs that.
 func (p *promotion) measure(ctx context.Context) error {
 	const smallestJournal = 4 << 20
-	needed, err := layer.Measure(ctx, p.content)
+	needed, err := layer.Measure(ctx, p.content, p.MergeSlots)
 	if err != nil {
 		return err
 	}
@@ -178,7 +181,7 @@ func (p *promotion) merge(ctx context.Context, to pack.Sink) error {
 	if p.content.Pinned == nil {
 		return nil
 	}
-	merged, err := layer.Merge(ctx, to, p.content, func(name string, why layer.Reason) {
+	merged, err := layer.Merge(ctx, to, p.content, p.MergeSlots, func(name string, why layer.Reason) {
 		p.result.Omitted = fmt.Sprintf("%.100q was omitted because %s", name, why)
 	})
 	p.result.Root, p.result.DiskBytes = merged.Root, merged.Header.DiskBytes

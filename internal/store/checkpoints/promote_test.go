@@ -51,7 +51,7 @@ func mergeInMemory(t testing.TB, changes, pinned tree) (merged tree) {
 	all := pinned.chunks.Clone()
 	check(t, changes.store(t.Context(), all, tree{}))
 	content := layer.Content{Changes: layer.Tree{Chunks: all, Root: changes.Root}, Pinned: &layer.Tree{Chunks: all, Root: pinned.Root}}
-	result, err := layer.Merge(t.Context(), all, content, nil)
+	result, err := layer.Merge(t.Context(), all, content, nil, nil)
 	check(t, err)
 	merged = tree{Result: result, chunks: &packtest.Memory{}}
 	check(t, layer.Walk(t.Context(), layer.Tree{Chunks: all, Root: result.Root}, func(d pack.Digest) bool {
@@ -126,9 +126,9 @@ func TestAPromotionStoresOnlyTheChangesOnceWhicheverCallFailsAndCanBeUndone(t *t
 	request := start.requestPromotion(fork)
 	atEveryCall(t, func(t *testing.T, in *injector) {
 		w := start.clone(t)
-		_, _ = checkpoints.Rewind(t.Context(), w.exposedTo(in).writer.Series, request)
+		_, _ = checkpoints.Rewind(t.Context(), w.exposedTo(in).writer.Series, request, nil)
 		w.wantIntact()
-		_, err := checkpoints.Rewind(t.Context(), w.series, request)
+		_, err := checkpoints.Rewind(t.Context(), w.series, request, nil)
 		check(t, err)
 		if mayHaveStray := in.arriveLate(); !mayHaveStray {
 			wantNoLeftovers(t, w.series)
@@ -139,7 +139,7 @@ func TestAPromotionStoresOnlyTheChangesOnceWhicheverCallFailsAndCanBeUndone(t *t
 		if added := pack.TotalSize(head.Packs) - pack.TotalSize(before.Packs); len(head.Checkpoints) != 3 || added > 2*fileSize {
 			t.Fatalf("%d bytes were added, and the head is %+v", added, head)
 		}
-		head, err = checkpoints.Rewind(t.Context(), w.series, w.requestRewind(head.Rewind.Previous))
+		head, err = checkpoints.Rewind(t.Context(), w.series, w.requestRewind(head.Rewind.Previous), nil)
 		if err != nil || head.Newest().Root != before.Newest().Root || head.Newest().PromotedFrom != "" {
 			t.Fatalf("the undo returned %+v, %v", head, err)
 		}
@@ -154,7 +154,7 @@ func TestAPromotionReadsOnlyTheListingsOfItsParent(t *testing.T) {
 	check(t, err)
 	w.release()
 	damage(t, w.series, large[2<<20:][:100]) // which any read of that file would notice
-	if head, err := checkpoints.Rewind(t.Context(), w.series, w.requestPromotion(fork)); err != nil || head.Newest().Added > 2*fileSize {
+	if head, err := checkpoints.Rewind(t.Context(), w.series, w.requestPromotion(fork), nil); err != nil || head.Newest().Added > 2*fileSize {
 		t.Errorf("the promotion returned %+v, %v", head, err)
 	}
 }
@@ -167,7 +167,7 @@ func TestAForkIsPromotedOnlyIntoAForkOfTheSameCheckpoint(t *testing.T) {
 		other, err := parent.tryFork(id, of, nil)
 		check(t, err)
 		other.release()
-		_, err = checkpoints.Rewind(t.Context(), other.series, other.requestPromotion(fork))
+		_, err = checkpoints.Rewind(t.Context(), other.series, other.requestPromotion(fork), nil)
 		return other, err
 	}
 	if _, err := promoteInto("unrelated", parent.head().Newest()); err == nil || !strings.Contains(err.Error(), "not a fork of") {
@@ -210,7 +210,7 @@ func TestARefusedPromotionChangesNoCheckpoint(t *testing.T) {
 			c.spoil(w, fork)
 		}
 		before := w.head().Checkpoints
-		_, err := checkpoints.Rewind(t.Context(), w.series, w.requestPromotion(fork))
+		_, err := checkpoints.Rewind(t.Context(), w.series, w.requestPromotion(fork), nil)
 		if err == nil || !strings.Contains(err.Error(), message) || !slices.Equal(w.head().Checkpoints, before) {
 			t.Errorf("the promotion returned %v, want %q", err, message)
 		}
@@ -226,7 +226,7 @@ func TestAForkThatIsPurgedAtAnyCallIsPromotedEntirelyOrNotAtAll(t *testing.T) {
 	for at, more := 1, true; more; at++ {
 		w := start.clone(t)
 		hook, hasCome := atCall(at, func() { w.purgeFork("winner") })
-		_, err := checkpoints.Rewind(t.Context(), w.through(hook).writer.Series, request)
+		_, err := checkpoints.Rewind(t.Context(), w.through(hook).writer.Series, request, nil)
 		blamesTheParent := errors.Is(err, records.ErrPurged) || errors.Is(err, fs.ErrNotExist)
 		if err == nil {
 			w.wantPromoted(changes)

@@ -92,7 +92,7 @@ func TestReads(t *testing.T) {
 	})
 	run("the rewind of an unmounted workspace reads its target", func(t *testing.T, w *workspace, meter *storagetest.PackMeter) {
 		w.release()
-		head, err := checkpoints.Rewind(t.Context(), w.writer.Series, w.requestRewind(w.head().Checkpoints[0]))
+		head, err := checkpoints.Rewind(t.Context(), w.writer.Series, w.requestRewind(w.head().Checkpoints[0]), nil)
 		check(t, err)
 		const beforeReadAhead = 4 << 20 // what a reader reads before it decides to fetch whole segments
 		if !head.Rewind.HasSucceeded() || meter.Bytes.Load() > stored+metadata+beforeReadAhead {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -77,7 +79,8 @@ func (w Writer) Rewind(ctx context.Context, request int64, prepared records.Chec
 // Rewind carries out the pending rewind of an unmounted workspace: it reads the whole target to rule out damage, and then
 // commits. After an error, the request is still pending, unless its commit has taken effect all the same. Errors:
 // ErrOpen, *DamageError, those of records.Series.Update, and for a promotion those of [Writer.PrepareRewind].
-func Rewind(ctx context.Context, series records.Series, request int64) (records.Record, error) {
+// mergeSlots is Writer.MergeSlots.
+func Rewind(ctx context.Context, series records.Series, request int64, mergeSlots *semaphore.Weighted) (records.Record, error) {
 	head, err := liveHead(ctx, series)
 	switch {
 	case err != nil, !head.Rewind.IsPending(request):
@@ -85,7 +88,7 @@ func Rewind(ctx context.Context, series records.Series, request int64) (records.
 	case head.IsOpen():
 		return records.Record{}, ErrOpen
 	case head.Rewind.IsPromotion():
-		return promoteReleased(ctx, series, head)
+		return promoteReleased(ctx, series, head, mergeSlots)
 	}
 	if err := Verify(ctx, Ref{Series: series, Number: head.Rewind.Target, Head: &head}); err != nil {
 		return records.Record{}, err

@@ -243,14 +243,14 @@ func TestTheControllerRewindsOnceWhicheverCallFails(t *testing.T) {
 	target := start.save(capture(t, someFiles(2, "target"))).Newest()
 	start.save(capture(t, someFiles(2, "present")))
 	request := start.requestRewind(target)
-	if _, err := checkpoints.Rewind(t.Context(), start.series, request); !errors.Is(err, checkpoints.ErrOpen) {
+	if _, err := checkpoints.Rewind(t.Context(), start.series, request, nil); !errors.Is(err, checkpoints.ErrOpen) {
 		t.Fatalf("the rewind of an open workspace returned %v", err)
 	}
 	start.release()
 	atEveryCall(t, func(t *testing.T, in *injector) {
 		w := start.clone(t)
-		_, _ = checkpoints.Rewind(t.Context(), w.exposedTo(in).writer.Series, request)
-		_, err := checkpoints.Rewind(t.Context(), w.series, request)
+		_, _ = checkpoints.Rewind(t.Context(), w.exposedTo(in).writer.Series, request, nil)
+		_, err := checkpoints.Rewind(t.Context(), w.series, request, nil)
 		check(t, err)
 		in.arriveLate()
 		if head := w.head(); len(head.Checkpoints) != 3 || head.Newest().Root != target.Root || head.Damage.Exists() {
@@ -270,7 +270,7 @@ func TestARewindRefusesADamagedTargetAndLeavesADamagedStateBehind(t *testing.T) 
 	wantRefused := func() {
 		t.Helper()
 		before := w.head().Checkpoints
-		_, err := checkpoints.Rewind(t.Context(), w.series, w.requestRewind(damaged))
+		_, err := checkpoints.Rewind(t.Context(), w.series, w.requestRewind(damaged), nil)
 		found, isDamage := errors.AsType[*checkpoints.DamageError](err)
 		if !isDamage || !slices.Equal(found.Files.Paths, []string{fileName(1)}) || !slices.Equal(w.head().Checkpoints, before) {
 			t.Fatalf("the rewind returned %v", err)
@@ -280,7 +280,7 @@ func TestARewindRefusesADamagedTargetAndLeavesADamagedStateBehind(t *testing.T) 
 	if _, err := checkpoints.SaveReleased(t.Context(), w.series, "note"); !errors.Is(err, pack.ErrDamaged) {
 		t.Errorf("a note for the damaged checkpoint returned %v", err)
 	}
-	head, err := checkpoints.Rewind(t.Context(), w.series, w.requestRewind(intact))
+	head, err := checkpoints.Rewind(t.Context(), w.series, w.requestRewind(intact), nil)
 	if err != nil || head.Newest().Root != intact.Root || head.Damage.Count != 0 {
 		t.Fatalf("the rewind returned %+v, %v", head, err)
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io/fs"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -17,9 +19,8 @@ type SnapshotOptions struct {
 	MaxBytes int64
 	// Progress, unless it is nil, is called after each pack with the bytes of the checkpoint. Its error ends the copy.
 	Progress func(done, total int64) error
-	// AdmitMerge, unless it is nil, is called before the layers are merged, which is the step that takes the most memory.
-	// It may wait. release is called before any file data is copied.
-	AdmitMerge func(context.Context) (release func(), err error)
+	// MergeSlots limits the process's large merges, unless it is nil. See layer.Merge.
+	MergeSlots *semaphore.Weighted
 }
 
 // Snapshot stores a checkpoint as the content of a snapshot's directory in the same storage. It merges the checkpoint with
@@ -132,14 +133,12 @@ func (d *draft) merge(ctx context.Context, c layer.Content, chunks pack.Source) 
 		layers.Snapshot = &layer.Tree{Chunks: chunks, Root: c.Snapshot.Root}
 	}
 	return d.writeTree(ctx, func(to pack.Sink) (layer.Result, error) {
-		if d.AdmitMerge != nil {
-			release, err := d.AdmitMerge(ctx)
-			if err != nil {
-				return layer.Result{}, err
-			}
-			defer release()
-		}
-		return layer.Merge(ctx, to, layers, nil)
+		// A snapshot's status cannot list omissions, and the user can still move the path.
+		var omission error
+		merged, err := layer.Merge(ctx, to, layers, d.MergeSlots, func(path string, why layer.Reason) {
+			omission = fmt.Errorf("%w: %.100q cannot be stored because %s: move or delete it", layer.ErrTooLarge, path, why)
+		})
+		return merged, errors.Join(err, omission)
 	})
 }
 

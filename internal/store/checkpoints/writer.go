@@ -14,6 +14,8 @@ import (
 	"path"
 	"slices"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
@@ -36,6 +38,8 @@ type Writer struct {
 	Size int64
 	// Indexes serves the saves. A prune or a check reads the indexes in the store, which may be damaged.
 	Indexes pack.IndexCache
+	// MergeSlots limits the process's large merges for promotions, unless it is nil. See layer.Merge.
+	MergeSlots *semaphore.Weighted
 
 	isRecovered bool
 }

@@ -211,7 +211,7 @@ func results(t *testing.T, c layer.Content) (intact map[string]string) {
 		})
 	})
 	read("merge", func(out *bytes.Buffer) error {
-		result, err := layer.Merge(t.Context(), &packtest.Memory{}, c, nil)
+		result, err := layer.Merge(t.Context(), &packtest.Memory{}, c, nil, nil)
 		out.WriteString(result.Root.String())
 		return err
 	})

@@ -214,7 +214,7 @@ func TestAHardLinkOfASnapshotKeepsItsContentWhenItsCopyRemovesItsFirstName(t *te
 	v = v.copyOf(v.snapshot())
 	check(t, errors.Join(os.Remove(v.path+"/a"), os.Remove(v.path+"/b")))
 	v.save()
-	merged, err := layer.Merge(t.Context(), v.chunks, layer.Content{Changes: v.saved, Snapshot: v.origin}, nil)
+	merged, err := layer.Merge(t.Context(), v.chunks, layer.Content{Changes: v.saved, Snapshot: v.origin}, nil, nil)
 	check(t, err)
 	for _, content := range []layer.Content{v.content(), {Changes: layer.Tree{Chunks: v.chunks, Root: merged.Root}}, {Changes: v.snapshot()}} {
 		members, notes := export(t, content)

@@ -3,6 +3,8 @@ package layer
 import (
 	"context"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
@@ -11,23 +13,25 @@ import (
 // Header.DiskBytes, which is up to a quarter higher for small files, it is a close estimate and no upper bound.
 type Footprint struct{ Bytes, Inodes int64 }
 
-// Measure returns the footprint of the tree that [Merge] would store. It reads no file data.
+// Measure returns the footprint of the tree that [Merge] would store. It reads no file data. slots is as there.
 //
 // Errors: ErrDamaged, ErrTooLarge, and those of the chunks.
-func Measure(ctx context.Context, c Content) (Footprint, error) {
-	m := meter{tables: format.MergeBudget, xattrBlocks: map[pack.Digest]bool{}}
-	l, err := format.OpenLayers(ctx, c, &m.tables)
-	if err != nil {
-		return Footprint{}, err
-	}
-	err = l.Flattened(ctx, nil, m.add)
-	return m.total, err
+func Measure(ctx context.Context, c Content, slots *semaphore.Weighted) (Footprint, error) {
+	return withTables(ctx, slots, func(tables *format.Budget) (Footprint, error) {
+		l, err := format.OpenLayers(ctx, c, tables)
+		if err != nil {
+			return Footprint{}, err
+		}
+		m := meter{tables: tables, xattrBlocks: map[pack.Digest]bool{}}
+		err = l.Flattened(ctx, nil, m.add)
+		return m.total, err
+	})
 }
 
 // meter adds up the footprints of entries.
 type meter struct {
 	total  Footprint
-	tables format.Budget
+	tables *format.Budget
 	// xattrBlocks holds the digest of each list of extended attributes that takes a block. Equal lists share one.
 	xattrBlocks map[pack.Digest]bool
 }

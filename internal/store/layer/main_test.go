@@ -198,7 +198,7 @@ func (v *overlay) snapshot() layer.Tree {
 	o.IndexDir, o.Parent = "", pack.Digest{}
 	content := v.content()
 	content.Changes, _ = v.write(o)
-	merged, err := layer.Merge(v.t.Context(), v.chunks, content, nil)
+	merged, err := layer.Merge(v.t.Context(), v.chunks, content, nil, nil)
 	check(v.t, err)
 	return layer.Tree{Chunks: v.chunks, Root: merged.Root}
 }

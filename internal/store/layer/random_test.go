@@ -105,7 +105,7 @@ func TestRandomChangesSurviveSavesResumesForksAndSnapshots(t *testing.T) {
 // promoted mounts the parent of a fork, with the fork's last save merged into its own changes.
 func promoted(t *testing.T, fork *overlay) *overlay {
 	t.Helper()
-	merged, err := layer.Merge(t.Context(), fork.chunks, layer.Content{Changes: fork.saved, Pinned: fork.pinned}, nil)
+	merged, err := layer.Merge(t.Context(), fork.chunks, layer.Content{Changes: fork.saved, Pinned: fork.pinned}, nil, nil)
 	check(t, err)
 	lower := fork.stack
 	lower.Pinned = nil

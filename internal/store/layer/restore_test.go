@@ -79,8 +79,8 @@ func walk(ctx context.Context, trees ...layer.Tree) (seen map[pack.Digest]bool, 
 
 // readEntries calls the readers that need an intact tree, but none of its data.
 func readEntries(ctx context.Context, tree layer.Tree) map[string]error {
-	_, copyErr := layer.Merge(ctx, &packtest.Memory{}, layer.Content{Changes: tree}, nil)
-	_, mergeErr := layer.Merge(ctx, &packtest.Memory{}, layer.Content{Changes: treeOf().tree(), Snapshot: &tree}, nil)
+	_, copyErr := layer.Merge(ctx, &packtest.Memory{}, layer.Content{Changes: tree}, nil, nil)
+	_, mergeErr := layer.Merge(ctx, &packtest.Memory{}, layer.Content{Changes: treeOf().tree(), Snapshot: &tree}, nil, nil)
 	diffErr := view.ExportedChanges(ctx, layer.Content{Changes: tree}, func(view.Change) error { return nil })
 	return map[string]error{"copy": copyErr, "merge": mergeErr, "diff": diffErr}
 }
@@ -167,7 +167,7 @@ func TestATreeThatRepeatsItselfEndsEveryReaderAtItsTotals(t *testing.T) {
 	}
 	snapshot := rawRoot(headerWith(101, 0, 1<<20), dir("", dir("d", files...))).tree()
 	content := layer.Content{Changes: rawRoot(headerWith(100, 0, 1<<20), dir("", redirects...)).tree(), Snapshot: &snapshot}
-	_, mergeErr := layer.Merge(t.Context(), &packtest.Memory{}, content, nil)
+	_, mergeErr := layer.Merge(t.Context(), &packtest.Memory{}, content, nil, nil)
 	_, exportErr := view.Export(t.Context(), io.Discard, content, false)
 	_, _, visitErr := visitMount(t.Context(), content)
 	wantDamaged(t, "redirects", map[string]error{"merge": mergeErr, "export": exportErr, "visit": visitErr})
@@ -306,7 +306,7 @@ func TestCancellationAndErrorsOfTheReceiverEndTheWalks(t *testing.T) {
 		broken, report := writerFunc(func([]byte) (int, error) { return 0, io.ErrClosedPipe }), func(view.Change) error { return io.ErrClosedPipe }
 		sink := sinkFunc(func() error { return want })
 		_, saveErr := upperdir.Save(ctx, sink, v.stack, v.options())
-		_, mergeErr := layer.Merge(ctx, sink, layer.Content{Changes: tree, Pinned: &tree, Snapshot: &tree}, nil)
+		_, mergeErr := layer.Merge(ctx, sink, layer.Content{Changes: tree, Pinned: &tree, Snapshot: &tree}, nil, nil)
 		_, exportErr := view.Export(ctx, broken, content, false)
 		_, restoreErr := upperdir.Restore(ctx, tree, openRoot(t, t.TempDir()), upperdir.RestoreOptions{Reserve: func(int64) error { return io.ErrClosedPipe }})
 		for i, err := range []error{saveErr, mergeErr, exportErr, restoreErr, view.ExportFile(ctx, broken, content, "file"), view.ExportedChanges(ctx, content, report)} {

@@ -291,7 +291,7 @@ func (l *wholeLife) tryRewind(request int64) {
 		_ = l.holder.mount()
 		return
 	}
-	_, _ = checkpoints.Rewind(l.Context(), l.asController(), request)
+	_, _ = checkpoints.Rewind(l.Context(), l.asController(), request, nil)
 }
 
 func (l *wholeLife) dropHistory() {

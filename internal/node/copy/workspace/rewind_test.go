@@ -43,7 +43,7 @@ func (w *world) requestRewind(target int64) int64 {
 func (w *world) rewindUnmounted(target int64) {
 	w.Helper()
 	w.requestRewind(target)
-	_, err := checkpoints.Rewind(w.Context(), w.series(), w.head().Rewind.Request)
+	_, err := checkpoints.Rewind(w.Context(), w.series(), w.head().Rewind.Request, nil)
 	w.must(err)
 }
 

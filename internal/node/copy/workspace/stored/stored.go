@@ -62,14 +62,14 @@ type Layers interface {
 // the same, or may do so at any time until the next one.
 type Store struct {
 	dirs store.NodeStore
-	// listingSlots limits the large directory listings in memory for all of the node's workspaces, whose saves can
-	// coincide.
-	listingSlots *semaphore.Weighted
+	// memorySlots limits the large directory listings of saves, and the large merges of promotions, for all of the node's
+	// workspaces. Only a promotion waits for a slot.
+	memorySlots *semaphore.Weighted
 }
 
 // New returns a Store for the workspaces in dirs.
 func New(dirs store.NodeStore) *Store {
-	return &Store{dirs: dirs, listingSlots: semaphore.NewWeighted(1)}
+	return &Store{dirs: dirs, memorySlots: semaphore.NewWeighted(1)}
 }
 
 // series returns the workspace's own records.
@@ -81,7 +81,7 @@ func (s *Store) series(w Writer) records.Series {
 
 // lockHolder returns the operations that need the workspace's lock.
 func (s *Store) lockHolder(w Writer) checkpoints.Writer {
-	return checkpoints.Writer{Series: s.series(w), ID: w.ID, Size: w.Size}
+	return checkpoints.Writer{Series: s.series(w), ID: w.ID, Size: w.Size, MergeSlots: s.memorySlots}
 }
 
 // readHead returns the workspace's newest record, unless that is a tombstone or belongs to another object.
@@ -105,7 +105,7 @@ func checkIdentity(r records.Record, w Writer) error {
 
 // withMemoryLimits keeps the saves of all Pods together within the memory of the agent.
 func (s *Store) withMemoryLimits(stack upperdir.Stack) upperdir.Stack {
-	stack.ListingSlots = s.listingSlots
+	stack.ListingSlots = s.memorySlots
 	stack.Tables = s.dirs.Tables()
 	return stack
 }
