@@ -31,6 +31,8 @@ type Request struct {
 	Role string
 	// Snapshot and Workspace name what the mount starts from, unless it is the user's own. See [Request.StartFrom].
 	Snapshot, Workspace string
+	// isFork means that no rule shares Workspace. A generated name can match a pattern that its parent's does not.
+	isFork bool
 	// SecretPatterns are those of the namespace's policies, from [SecretPatterns]. Check adds those of its own policy.
 	SecretPatterns []v1alpha1.Pattern
 	// AnySecret means that the source needs credentials, but the Secret is not known. The rule must then list at least
@@ -172,6 +174,8 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 		return "with the role " + r.Role, "it in bucket.roles"
 	case r.Snapshot != "" && !matchName(rule.Snapshots, vars, r.Snapshot):
 		return "with the snapshot " + r.Snapshot + ", which is not the user's own", "it in copyOnWrite.snapshotNames"
+	case r.isFork:
+		return "with the fork " + r.Workspace + " of another user", "a snapshot of it in copyOnWrite.snapshotNames"
 	case r.Workspace != "" && !matchName(rule.Workspaces, vars, r.Workspace):
 		return "with the workspace " + r.Workspace + " of another user", "it in copyOnWrite.workspaceNames"
 	case r.AnySecret && len(rule.Secrets) == 0:

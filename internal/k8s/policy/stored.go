@@ -24,6 +24,7 @@ func (r *Request) StartFrom(a v1alpha1.Access, stored any) {
 	}
 	if !isSameOwner(a, workspace.Spec.Access) {
 		r.Workspace = workspace.Name
+		r.isFork = workspace.Spec.Fork != nil
 	}
 	if workspace.Status.Snapshot.Shared {
 		r.Snapshot, _, _ = strings.Cut(workspace.Status.Snapshot.Ref, "@")

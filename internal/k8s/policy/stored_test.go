@@ -27,6 +27,8 @@ func TestOnlyItsUserReadsAWorkspaceUnlessARuleSharesIt(t *testing.T) {
 	derived.Spec.Snapshot, derived.Status.Base = &v1alpha1.SnapshotSource{Name: "s"}, &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}}
 	derived.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: "s@2@sha256:" + strings.Repeat("0", 64), Shared: true}
 	private.Spec.Git = &v1alpha1.GitSource{URL: "https://a/b", Commit: strings.Repeat("a", 40), SecretName: "keys"}
+	fork := workspace(ada)
+	fork.Spec.Fork, fork.Status.Base = &v1alpha1.ForkSource{Workspace: "private"}, derived.Status.Base
 	for name, c := range map[string]struct {
 		policy  *v1alpha1.MountPolicy
 		access  v1alpha1.Access
@@ -40,6 +42,8 @@ func TestOnlyItsUserReadsAWorkspaceUnlessARuleSharesIt(t *testing.T) {
 		"that service's own":           {policy.Default(), v1alpha1.Access{}, workspace(v1alpha1.Access{}), true},
 		"another service's":            {policy.Default(), v1alpha1.Access{}, workspace(v1alpha1.Access{Policy: "other"}), false},
 		"a shared one, of any size":    {sharing, bob, workspace(ada), true},
+		"a fork with a shared name":    {sharing, bob, fork, false},
+		"a fork of one's own":          {sharing, ada, fork, true},
 		"a base that is not allowed":   {sharing, ada, private, false},
 		"a Secret that is not allowed": {withRule(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: "**"}}), ada, private, false},
 		"a Secret of one's own":        {withRule(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: "**", SecretNames: []string{"git-$(user)"}}}), ada, private, true},
