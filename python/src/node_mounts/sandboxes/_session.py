@@ -78,7 +78,7 @@ class Session:
         self.changes_lost: dict[str, Loss] = {}
         self._object = claim
         self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
-        # The UIDs of its temporary workspaces, by name. After an expiry, no MountBinding is left that names them.
+        # After delete_claim, the UIDs of the temporary workspaces that end with the sandbox, by name.
         self._temporary: dict[str, str] = {}
 
     def workdir(self) -> str | None:
@@ -103,10 +103,6 @@ class Session:
         """Takes over the mounts of earlier calls, from any process."""
         await self.load(timeout)
         self._require(self.entries)
-        self._temporary = await self._find_temporary(self.entries, timeout)
-
-    async def _find_temporary(self, entries: Entries, timeout: float) -> dict[str, str]:
-        return await find_temporary(self._call(timeout), self.claim.namespace, entries.values(), self.user)
 
     async def own_bindings(self, timeout: float) -> list[Binding]:
         call = self._call(timeout)
@@ -147,6 +143,7 @@ class Session:
         """Follows the sandbox to the claim that a rewind has created in place of this one."""
         self.claim = replace(self.claim, uid=claim["metadata"]["uid"])
         self._object = claim
+        self._temporary = {}
 
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
@@ -154,21 +151,20 @@ class Session:
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
         check_mounts(mounts)
         mounts = with_names(mounts, self.first_uid, self.user)
-        await self._add(mounts, partial(self._call(timeout).mount, self.claim, mounts, self.user), timeout)
+        await self._add(mounts, partial(self._call(timeout).mount, self.claim, mounts, self.user))
 
     async def request_first_mounts(self, mounts: Sequence[Mount], timeout: float) -> Callable[[], Awaitable[None]]:
         """Requests the mounts of a claim that the caller has just created. The result waits for them."""
         mounts = with_names(mounts, self.first_uid, self.user)
         wait = await self._call(timeout).request_in_new(self._object, mounts, self.user)
-        return partial(self._add, mounts, wait, timeout)
+        return partial(self._add, mounts, wait)
 
-    async def _add(self, mounts: Sequence[Mount], wait: Wait, timeout: float) -> None:
+    async def _add(self, mounts: Sequence[Mount], wait: Wait) -> None:
         *_, losses, _ = await wait()
         added = {mount.target: mount.to_dict() for mount in mounts}
         self.entries = self.entries | added
         self._require(added)
         self.changes_lost = self.changes_lost | dict(losses)
-        self._temporary |= await self._find_temporary(added, timeout)
 
     async def unmount(self, targets: Sequence[str], timeout: float) -> None:
         if self._workdir in targets:
@@ -178,8 +174,6 @@ class Session:
         # Even if the call fails because a process holds the mount, commands must run, so that one can end it.
         self.required = self.required.difference(targets)
         await self._call(timeout).unmount(self.claim, targets, self.user)
-        unmounted = {self.workspaces().get(target) for target in targets}
-        self._temporary = {name: uid for name, uid in self._temporary.items() if name not in unmounted}
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
 
     async def extend(self, seconds: int, timeout: float) -> None:
@@ -203,9 +197,10 @@ class Session:
         api = self._call(timeout).api
         bindings = await bindings_of(api, self._object)
         with unless_not_found():
-            if not has_ended(await get_claim(api, self.claim)):  # then the bindings were complete
-                current = {target: entry for binding in bindings for target, entry in binding.entries.items()}
-                self._temporary = await self._find_temporary(current, timeout)
+            # The workspaces of a sandbox that has expired are left to their TTL: another one may have continued them.
+            if not has_ended(await get_claim(api, self.claim)):
+                entries = [entry for binding in bindings for entry in binding.entries.values()]
+                self._temporary = await find_temporary(self._call(timeout), self.claim.namespace, entries, self.user)
         for binding in bindings:
             self._unsaved |= {status["name"]: status for status in binding.workspace_statuses if "writer" in status}
         # The MountBindings of a claim that has expired are gone, although its Pod may still be saving.

@@ -128,13 +128,14 @@ def test_a_temporary_workspace_ends_only_with_its_last_sandbox(sandboxes, mounts
     assert "deletionTimestamp" not in get("workspace", app.name)["metadata"]
 
     expire(last)
-    mounts.delete_workspace(app.name)
-    namesake = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[app])
-    expire(namesake)
+    later = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[app])
+    output(later, "touch more")
+    expire(later)
     until(lambda: not claims() and not mounts.workspace(app.name).pod)
     last.terminate()
-    assert ada.workspaces() == {app.name}
-    namesake.terminate()
+    resumed = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[app])
+    assert output(resumed, "echo *") == "more work"
+    resumed.terminate()
     assert ada.workspaces() == set()
 
 
