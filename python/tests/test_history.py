@@ -165,6 +165,9 @@ def test_a_promotion_returns_what_undoes_it(served: Cluster, either: Client, pod
     either.rewind(name, promoted.previous)
     assert either.read("notes", workspace=name, user="ada") == b"second"
 
+    either.unmount(pod, "work")
+    assert either.fork(first, pod, user="ada").workspaces["work"] != fork
+
 
 def test_a_pin_is_listed_and_can_be_removed_after_an_adoption(either: Client, pod: str, first: Checkpoint) -> None:
     name = first.workspace

@@ -8,6 +8,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
@@ -27,7 +28,7 @@ from ._copies import unmounted_copies
 from ._errors import ApiError, GitError, NodeMountsError, check_types, invalid_argument, mount_error, timeout_error
 from ._export import Export
 from ._history import History
-from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, with_names
+from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._retained import Retained
 from ._scope import (
     OWNER_LABEL,
@@ -279,7 +280,18 @@ class Operations:
         into = reference(into, self.namespace, "into")
         of = await self.history.checkpoint_of(of, into.namespace, "workspace", user)
         target = target or await self.workspaces.last_target(f"{of.namespace}/{of.workspace}")
-        return await self.mount(into, [Workspace(target, name, fork=of, **options)], user)
+        fork = Workspace(target, name, fork=of, **options)
+        check_mounts([fork])
+        name = name or await self._name_for(fork, await self._scope(into, user, "into"))
+        return await self.mount(into, [replace(fork, name=name)], user)
+
+    async def _name_for(self, fork: Workspace, scope: Scope) -> str:
+        """Continues the fork of an equal call only until it is unmounted, so that the next attempt starts afresh."""
+        prefix = generated_names([fork], scope.owner["uid"], scope.user)[fork.target]
+        for binding in await self._bindings(scope):
+            if (requested := binding.workspaces([fork.target]).get(fork.target, "")).startswith(prefix):
+                return requested
+        return f"{prefix}-{secrets.token_hex(4)}"
 
     async def snapshot(
         self, of: Destination, target: str, name: str | None, ttl: timedelta | None, user: str | None

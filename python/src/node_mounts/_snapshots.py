@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
 from ._checkpoints import select_checkpoint
-from ._errors import WaitTimeoutError, api_error, invalid_argument, timeout_error
+from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, timeout_error
 from ._history import History
 from ._retained import Deletion, until_deleted
 from ._scope import find_access, is_same_user, split_name
@@ -48,7 +48,12 @@ class Snapshots:
         if ttl is not None:
             spec["ttlSeconds"] = math.ceil(ttl.total_seconds())
         if checkpoint is None and recovered is None:  # the controller takes the newest checkpoint
-            await self._history.save(f"{namespace}/{workspace}", None, user)
+            try:
+                await self._history.save(f"{namespace}/{workspace}", None, user)
+            except NodeMountsError as error:
+                if error.reason in ("PolicyDenied", "Forbidden"):
+                    error.remedy = "Only its owner can save a workspace. If it is shared with you, pass checkpoint=."
+                raise
         metadata = {"namespace": namespace, "name": name or object_name(workspace, secrets.token_hex(5))}
         while True:
             with self._races.suppressed(), naming_arguments():
