@@ -27,6 +27,9 @@ type ForkOptions struct {
 	Name string
 	// Target defaults to the last target of the workspace that is forked.
 	Target string
+	// Owner and AllowExec are as in [v1alpha1.Mount].
+	Owner     string
+	AllowExec *bool
 	// Size, History and IdleTTLSeconds are as in [v1alpha1.WorkspaceSpec].
 	Size           *resource.Quantity
 	History        v1alpha1.History
@@ -92,7 +95,10 @@ func (c *Workspaces) forkBinding(ctx context.Context, of Checkpoint, pod PodRef,
 		Fork: &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: of.Number, Digest: of.Digest},
 		Size: options.Size, History: options.History, IdleTTLSeconds: options.IdleTTLSeconds,
 	}
-	binding := NewBinding(pod, access, v1alpha1.Mount{Target: target, Workspace: &v1alpha1.WorkspaceSource{Name: name, Template: template}})
+	binding := NewBinding(pod, access, v1alpha1.Mount{
+		Target: target, Owner: options.Owner, AllowExec: options.AllowExec,
+		Workspace: &v1alpha1.WorkspaceSource{Name: name, Template: template},
+	})
 	// With a known name, undoFork finds the binding even if the response to its creation is lost.
 	binding.Name = binding.GenerateName + rand.String(nameSuffixLength)
 	return binding, nil

@@ -22,6 +22,8 @@ type forkOptions struct {
 	operationFlags
 	checkpoint   int64
 	name, target string
+	owner        string
+	noExec       bool
 	size         quantityFlag
 	keep         historyFlags
 	idleTTL      time.Duration
@@ -54,6 +56,8 @@ once it has been unused for --idle-ttl.`,
 	f.StringVar(&o.name, "name", "", "name of the fork's new Workspace (default: a generated one)")
 	cmdline.CheckFlag(cmd, "name", func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
 	f.StringVar(&o.target, "target", "", "name of the directory in the Pod (default: the workspace's last one)")
+	f.StringVar(&o.owner, "owner", "", "UID:GID of the fork's files (default: the Pod's user and group)")
+	f.BoolVar(&o.noExec, "no-exec", false, "mount with noexec")
 	f.Var(&o.size, "size", "disk space for the fork's own changes, such as 1.5Gi (default: the workspace's size)")
 	f.DurationVar(&o.idleTTL, "idle-ttl", 0, "purge the fork once it has been unused for so long (default: 24h)")
 	checkDuration(cmd, "idle-ttl", time.Second, math.MaxInt32*time.Second)
@@ -72,7 +76,10 @@ func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alph
 		return err
 	}
 	c.progress.clear()
-	options := client.ForkOptions{Name: o.name, Target: target, Size: o.size.value, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
+	options := client.ForkOptions{Name: o.name, Target: target, Owner: o.owner, Size: o.size.value, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
+	if o.noExec {
+		options.AllowExec = new(false)
+	}
 	stopProgress := c.printProgress(ctx)
 	fork, err := c.requests.Fork(ctx, of, c.ref, options, c.caller)
 	stopProgress()
