@@ -142,6 +142,11 @@ func (r *reconciler) makeRoomForStart(ctx context.Context, w *v1alpha1.Workspace
 
 // copyStart gives a fork of a fork the changes of its origin, and returns its head.
 func (r *reconciler) copyStart(ctx context.Context, origin relative, w *v1alpha1.Workspace) (records.Record, error) {
+	done, err := r.admitCopy()
+	if err != nil {
+		return records.Record{}, err
+	}
+	defer done()
 	release, err := r.IndexMemory.Acquire(origin.head)
 	if err != nil {
 		return records.Record{}, catalog.PinProblem(origin.object.Name, err)

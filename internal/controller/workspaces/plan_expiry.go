@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/access"
@@ -69,11 +68,11 @@ func (p *planner) describeUnfinished() string {
 		return "spec.discard does not list its recovered changes"
 	case len(head.Forks()) > 0:
 		return "its forks need it: " + records.ListForks(head.Forks())
-	case isDamaged:
+	case isDamaged && !w.Spec.IsTemporary():
 		return "it is damaged"
-	case head.LacksGit():
+	case head.LacksGit() && !w.Spec.IsTemporary():
 		return "its Git base is not stored"
-	case savedCondition(w).Status != metav1.ConditionTrue, hasSaveRequest(w):
+	case hasSaveRequest(w):
 		return "a save is pending"
 	case w.HasRewindRequest(), w.HasDropHistoryRequest(), hasPendingRequest(head):
 		return "a change of its history is pending"

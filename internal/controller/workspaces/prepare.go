@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
+	"github.com/datalayer/node-mounts/internal/controller/workers"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -309,9 +310,26 @@ func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
 	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ContentRef(), Bytes: base.StoredBytes(), DiskBytes: base.Status.DiskBytes, Shared: isOfAnotherUser}
 }
 
+// admitCopy returns a problem if too many workers are copying packs for new workspaces. That can take minutes, and the saves
+// of all users need a worker too. The limit exceeds one user's share of the workers.
+func (r *reconciler) admitCopy() (done func(), _ error) {
+	const maxCopying = workers.Count * 3 / 4
+	done = func() { r.copying.Add(-1) }
+	if r.copying.Add(1) > maxCopying {
+		done()
+		return nil, access.Problemf(v1alpha1.ReasonInProgress, "waiting for the files of other new workspaces to be copied")
+	}
+	return done, nil
+}
+
 // linkSnapshot gives a workspace its own names for the packs of its base snapshot, which may then be deleted. It returns
 // the workspace's head.
 func (r *reconciler) linkSnapshot(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace) (head records.Record, _ error) {
+	done, err := r.admitCopy()
+	if err != nil {
+		return records.Record{}, err
+	}
+	defer done()
 	from := r.SeriesOf(s)
 	snapshotHead, err := from.Head(ctx)
 	if err == nil && snapshotHead.Newest().Root.String() != s.Status.Digest {

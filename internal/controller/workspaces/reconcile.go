@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/equality"
@@ -34,6 +35,8 @@ type reconciler struct {
 	// scheduleExpiry adds a workspace to the backlog after a delay. Many TTLs can end together, and each expiry lists the
 	// namespace's bindings and Pods.
 	scheduleExpiry func(ctrl.Request, time.Duration)
+	// copying counts the workers that are copying packs. See admitCopy.
+	copying atomic.Int32
 }
 
 // Reconcile updates a workspace's status, and then its finalizers.
