@@ -271,7 +271,7 @@ func describeRemains(remains client.Remains) string {
 		lines = append(lines, "the recovered changes of "+writer+", until spec.discard lists that writer")
 	}
 	lines = append(lines, "copies and workspaces that have started from one of its snapshots",
-		"retained snapshots, and snapshots of its forks", "backups of the store")
+		"retained snapshots, and snapshots of its forks", "its parent and its own forks, if it is a fork", "backups of the store")
 	return strings.Join(lines, "\n  ")
 }
 

@@ -174,8 +174,8 @@ func (c *Catalog) CheckPins(ctx context.Context, series records.Series, proposed
 	return checkpoints.CheckPins(ctx, series, proposed)
 }
 
-// PinProblem converts an error of pinning a checkpoint of the named workspace to an *access.Problem. It returns nil and
-// records.ErrConflict unchanged.
+// PinProblem converts an error of finding, pinning or copying a checkpoint of the named workspace to an *access.Problem. It
+// returns nil and records.ErrConflict unchanged.
 func PinProblem(workspace string, err error) error {
 	var reason string
 	switch {
@@ -190,7 +190,7 @@ func PinProblem(workspace string, err error) error {
 	case IsLost(err):
 		reason = v1alpha1.ReasonWorkspaceRefused
 	default:
-		return StoreProblem("pinning the checkpoint", err)
+		return StoreProblem("keeping a checkpoint of the Workspace "+workspace, err)
 	}
 	return access.Problemf(reason, "in the Workspace %s, %v", workspace, err)
 }

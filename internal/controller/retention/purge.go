@@ -96,7 +96,8 @@ func (r *Reconciler) tombstoneFor(ctx context.Context, dir catalog.Directory, na
 }
 
 // PurgeIfRequested purges the directory of an object that is being deleted, if its user has asked for that or if it is a
-// temporary workspace. Only the first waits for forks, with ErrHasForks. A temporary workspace is purged after them.
+// temporary workspace. If forks need the directory, a requested purge returns ErrHasForks. That of a temporary workspace
+// is only marked then, so that its object can go.
 func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) error {
 	id := catalog.StoreID(o)
 	if id == "" || !isPurgedAtDeletion(o) {

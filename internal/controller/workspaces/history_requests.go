@@ -149,7 +149,7 @@ func setDropResult(status *v1alpha1.WorkspaceStatus, drop records.Drop) {
 	if !hasEnded(drop.Result, status.DropHistory) {
 		return
 	}
-	success := fmt.Sprintf("the checkpoints before %d are gone with their data; snapshots and recovered changes keep theirs", drop.Before)
+	success := fmt.Sprintf("the checkpoints before %d are gone with their data; snapshots, other workspaces and recovered changes keep theirs", drop.Before)
 	if drop.Before == 0 {
 		success = "the workspace had no checkpoint"
 	}

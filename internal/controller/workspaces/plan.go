@@ -221,7 +221,7 @@ func terminating(w *v1alpha1.Workspace, head records.Record) error {
 	case w.Status.Writer != "":
 		return access.Problemf(v1alpha1.ReasonTerminating, "the deletion waits for %s to unmount and save the workspace: %s", describeWriter(w), takeoverHint(w))
 	case len(forks) > 0 && v1alpha1.PurgeRequested(w):
-		return access.Problemf(v1alpha1.ReasonTerminating, "the purge waits for the forks %s: delete them, or remove the annotation %s", records.ListForks(forks), v1alpha1.PurgeAnnotation)
+		return access.Problemf(v1alpha1.ReasonTerminating, "the purge waits for the forks %s: delete them or purge their retained data, or remove the annotation %s", records.ListForks(forks), v1alpha1.PurgeAnnotation)
 	}
 	return access.Problemf(v1alpha1.ReasonTerminating, "the workspace is being deleted")
 }
