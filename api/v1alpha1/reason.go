@@ -76,7 +76,7 @@ const (
 	ReasonCheckpointNotFound = "CheckpointNotFound"
 	ReasonPinned             = "Pinned"
 	ReasonCheckpointPinned   = "CheckpointPinned"
-	ReasonNotAWorkspace      = "NotAWorkspace"
+	ReasonWorkspaceRequired  = "WorkspaceRequired"
 	ReasonWorkspaceBusy      = "WorkspaceBusy"
 	ReasonRewindFailed       = "RewindFailed"
 	ReasonDropHistoryFailed  = "DropHistoryFailed"
@@ -179,7 +179,7 @@ func historyReasons() []ReasonInfo {
 		{ReasonCheckpointNotFound, MountFailed, nil, "The workspace keeps no checkpoint with this number and digest. The message names the nearest ones.", "Choose one that `node-mounts checkpoints` lists. To keep a checkpoint, pin it. To keep more, raise the Workspace's history.keepLast, or history.budget if its status shows droppedCheckpoints."},
 		{ReasonPinned, MountMounted, nil, "The checkpoint is kept until it is unpinned.", ""},
 		{ReasonCheckpointPinned, MountFailed, nil, "The purge or the drop of history would take a checkpoint that a fork needs, or the drop one that a user has pinned. Nothing has changed.", "Delete the forks that the message names, or unpin the checkpoint."},
-		{ReasonNotAWorkspace, MountFailed, nil, "The mount is not stored, so it has no diff, snapshot or fork.", "Mount it as a temporary workspace: with --temporary in the CLI, temporary=True in Python, or workspace.template.temporary in a MountBinding."},
+		{ReasonWorkspaceRequired, MountFailed, nil, "The mount is not stored, so it has no diff, snapshot or fork.", "Mount it as a temporary workspace: with --temporary in the CLI, temporary=True in Python, or workspace.template.temporary in a MountBinding."},
 		{ReasonWorkspaceBusy, MountFailed, nil, "A process uses the mounted workspace, so it was not rewound. Nothing has changed.", "End the process that the message names, or have it leave the directory and close its files. Then rewind again."},
 		{ReasonRewindFailed, MountFailed, nil, "The workspace was not rewound, and has the content that it had before.", "Remove the cause that the message names, and rewind again."},
 		{ReasonDropHistoryFailed, MountFailed, nil, "The store may still have older checkpoints of the workspace, or their data.", "Remove the cause that the message names, and drop the history again."},

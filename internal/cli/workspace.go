@@ -47,7 +47,7 @@ func (o *operation) workspaceAt(ctx context.Context, target string) (string, err
 	if info, _ := m.Kind.Info(); info.Snapshots {
 		hint = "mount it as a temporary workspace: add `--workspace NAME --temporary` to its `node-mounts grant`. That starts without the present changes"
 	}
-	return "", cmdline.WithHint(&client.MountError{Target: target, Reason: v1alpha1.ReasonNotAWorkspace}, hint)
+	return "", cmdline.WithHint(&client.MountError{Target: target, Reason: v1alpha1.ReasonWorkspaceRequired}, hint)
 }
 
 // saveBeforeRead makes the present state of a workspace its newest checkpoint. A user with whom the workspace is only

@@ -256,11 +256,16 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (node_fails("UNSUPPORTED_KIND"), "MountError KindDisabled", "work: the node's details", "administrator"),
     (
         lambda w: w.mount(WORK).snapshot(w.pod, "work", user="ada"),
-        "NotAWorkspaceError NotAWorkspace",
+        "WorkspaceRequiredError WorkspaceRequired",
         "work: ",
         "temporary=True",
     ),
-    (lambda w: w.mount(NOTES).snapshot(w.pod, "notes"), "NotAWorkspaceError NotAWorkspace", "notes: .*this user", ""),
+    (
+        lambda w: w.mount(NOTES).snapshot(w.pod, "notes"),
+        "WorkspaceRequiredError WorkspaceRequired",
+        "notes: .*this user",
+        "",
+    ),
     (parent_is_deleted, "CheckpointPinnedError CheckpointPinned", ".*: fork-", r"delete_workspace\(\)"),
     (lambda w: w.mount(HOME).reset(w.pod, "agent", user="ada"), "MountError CopyNotFound", "agent: no call", "Empty"),
     (snapshot_fails, "MountError SnapshotFailed", ".*damaged files", r"snapshot\(\) again"),

@@ -175,7 +175,7 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 		w.in(t, p, "sh", "-c", "echo >/tmp/command")
 		w.awaitReady(t, p)
 		w.wantOutput(t, p, "cd "+appDir+"; echo *; cat README.md new", "README.md a b c new run.sh\nread me\nkept\n")
-		wantMatch(t, w.ok(t, 1, "diff", p.Name, "app", "-n", runtimes), "^error: NotAWorkspace: ", "--temporary")
+		wantMatch(t, w.ok(t, 1, "diff", p.Name, "app", "-n", runtimes), "^error: WorkspaceRequired: ", "--temporary")
 		must(t, node.Until(within(t, time.Minute), "the discarded copy's loop device to be detached", func(context.Context) error {
 			if devices := loopDevices(p); len(devices) != 1 {
 				return fmt.Errorf("the Pod has %q", devices)

@@ -96,7 +96,7 @@ func copies(t *testing.T, c *cluster) {
 
 func snapshots(t *testing.T, c *cluster) {
 	c.run(t, ada(), 0, "grant ada --kind empty --size 1Gi --target scratch")
-	c.run(t, ada(), 1, "snapshot ada scratch drafts", "NotAWorkspace", "--temporary")
+	c.run(t, ada(), 1, "snapshot ada scratch drafts", "WorkspaceRequired", "--temporary")
 	w := workspaceOf(ada(), "red")
 	must(t, c.as(t, ada()).Create(t.Context(), w))
 	c.run(t, ada(), 0, "snapshot drafts --checkpoint 1 --wait=false -o json --workspace "+w.Name, `"policy": "researchers"`, `"name": "ada"`)

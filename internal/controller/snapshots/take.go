@@ -80,7 +80,7 @@ func (r *Reconciler) authorize(ctx context.Context, s *v1alpha1.MountSnapshot) (
 		return nil, err
 	}
 	if s.Spec.Workspace == nil { // the CRD may be that of another version
-		return nil, access.Problemf(v1alpha1.ReasonNotAWorkspace, "the snapshot names no Workspace")
+		return nil, access.Problemf(v1alpha1.ReasonWorkspaceRequired, "the snapshot names no Workspace")
 	}
 	name := s.Spec.Workspace.Name
 	w := &v1alpha1.Workspace{}

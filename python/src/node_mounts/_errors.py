@@ -53,7 +53,7 @@ class CheckpointPinnedError(MountError):
     """A fork or a pin needs a checkpoint that the call would delete. The message names the forks."""
 
 
-class NotAWorkspaceError(MountError):
+class WorkspaceRequiredError(MountError):
     """The mount is not stored, so it has no checkpoints, diff, snapshot or fork."""
 
 
@@ -105,7 +105,7 @@ _CLASSES = {
     "SnapshotNotFound": SnapshotNotFoundError,
     "CheckpointNotFound": CheckpointNotFoundError,
     "CheckpointPinned": CheckpointPinnedError,
-    "NotAWorkspace": NotAWorkspaceError,
+    "WorkspaceRequired": WorkspaceRequiredError,
     "WorkspaceBusy": WorkspaceBusyError,
     "NoSpace": NoSpaceError,
     "LimitExceeded": LimitExceededError,
@@ -152,7 +152,7 @@ _REMEDIES = _reasons.REMEDIES | {
     " keep_last=, or history_budget= if workspace() shows dropped_checkpoints.",
     "CheckpointPinned": "End the forks that the message names with terminate() or delete_workspace(), or call unpin().",
     "CheckpointsDropped": "Raise history_budget=, or pin() the checkpoints that you need.",
-    "NotAWorkspace": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
+    "WorkspaceRequired": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
     " image= or snapshot=. For a root, pass Root(image=..., temporary=True).",
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"

@@ -301,7 +301,7 @@ class Operations:
             if workspace := binding.workspaces([target]).get(target):
                 return await self.snapshots.take(f"{scope.namespace}/{workspace}", None, None, name, ttl, user)
         await self.api.check_store(scope.namespace)
-        raise mount_error("NotAWorkspace", "no call for this user has mounted a workspace there", target)
+        raise mount_error("WorkspaceRequired", "no call for this user has mounted a workspace there", target)
 
     async def unmount(self, of: Destination, targets: Sequence[str], user: str | None) -> list[str]:
         check_types("targets", targets, str, 'Pass each target as a string, such as "work" or mount.target.')

@@ -244,7 +244,9 @@ class Session:
         """Returns "NAMESPACE/NAME"."""
         if name := self.workspaces().get(target):
             return f"{self.claim.namespace}/{name}"
-        raise mount_error("NotAWorkspace", "a plain copy is not stored, so it has no checkpoints, diff or fork", target)
+        raise mount_error(
+            "WorkspaceRequired", "a plain copy is not stored, so it has no checkpoints, diff or fork", target
+        )
 
     async def _find_workspace(self, target: str | None, checkpoint: Checkpoint | int | None, timeout: float) -> str:
         await self.load(timeout)

@@ -138,7 +138,7 @@ class Sandbox(SdkSandbox):
     ) -> Any:
         """Returns another sandbox, or a list of `count`, with the same pool and mounts, and a fork of each workspace.
 
-        Each workspace is saved once, unless `checkpoint` is one of its own. A plain copy raises NotAWorkspaceError.
+        Each workspace is saved once, unless `checkpoint` is one of its own. A plain copy raises WorkspaceRequiredError.
         If the call fails or is interrupted, it deletes all sandboxes and forks that it has created.
         """
         return run_blocking(self._claims.fork(self, checkpoint, count, timeout))

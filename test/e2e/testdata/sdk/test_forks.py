@@ -12,7 +12,7 @@ from node_mounts import (
     Client,
     Empty,
     NodeMountsError,
-    NotAWorkspaceError,
+    WorkspaceRequiredError,
     PolicyDeniedError,
     Secret,
     Workspace,
@@ -66,7 +66,7 @@ def test_a_fork_has_all_that_a_workspace_has(sandboxes, mounts, ada):
 def test_a_plain_copy_must_become_a_temporary_workspace(sandboxes, mounts, ada):
     plain = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[Empty("scratch", size="16Mi")])
     for call in (plain.fork, plain.diff, plain.checkpoint, lambda: mounts.snapshot(plain, "scratch", user=ada.name)):
-        with pytest.raises(NotAWorkspaceError, match="temporary=True"):
+        with pytest.raises(WorkspaceRequiredError, match="temporary=True"):
             call()
     plain.terminate()
 
