@@ -193,11 +193,11 @@ func copiedWhileGone(t *testing.T) {
 	must(t, p.Ctr.WriteFile(in+"d/dir/file", []byte("mine"), 0o644))
 
 	must(t, stopServer())
-	t.Cleanup(func() {
+	defer func() {
 		must(t, resumeServer())
 		await.Within(timeout).Every(pollInterval).Until(t, "the blocked threads return", func() bool { return n.Budget.Abandoned() == 0 })
 		suspend(saving)
-	})
+	}()
 	writer, _ := saving.Status().MountedCopy("s")
 	n.API.Update(saving.UID, func(api *plan.Pod) { api.SaveRequests = grant.SaveRequests{writer.ID: {Number: 1}}.Encode() })
 	saving.Reconcile()
