@@ -132,6 +132,18 @@ func TestACopyIsChargedForItsSnapshot(t *testing.T) {
 	f.expectLimit(o, "uses 3Gi of the 3Gi")
 }
 
+func TestAForkIsChargedForItsParentsCheckpoint(t *testing.T) {
+	f := newFixture(t)
+	f.limitDisk("3Gi")
+	w := f.reportWorkspace()
+	w.Status.Size = new(resource.MustParse("1Gi"))
+	w.Status.Parent = v1alpha1.Parent{Name: "parent", Checkpoint: 1, DiskBytes: 1 << 30}
+	pod := f.createPod("pod")
+	o := f.createForAda(pod, v1alpha1.Mount{Target: "fork", Workspace: &v1alpha1.WorkspaceSource{Name: w.Name}}, sized("more", "16Mi"))
+	f.expectGrant(pod, "fork")
+	f.expectLimit(o, "uses 3Gi of the 3Gi")
+}
+
 func TestAGrantCountsBeforeTheCacheShowsIt(t *testing.T) {
 	f := newFixture(t)
 	f.limitDisk("2Gi")
