@@ -25,21 +25,25 @@ type familyStep struct {
 	run  func(*family, *testing.T)
 }
 
+// familySteps returns the steps of one round: one of each kind, and in `make soak` also their variants.
 func familySteps() []familyStep {
-	return []familyStep{
+	kinds := []familyStep{
 		{"fork the parent", func(f *family, t *testing.T) { f.fork(t, f.parent) }},
 		{"fork a fork", (*family).forkAFork},
 		{"promote into the mounted parent", (*family).promoteMounted},
 		{"promote into the unmounted parent", (*family).promoteUnmounted},
 		{"rewind a mounted member", (*family).rewindMounted},
-		{"rewind an unmounted member", (*family).rewindUnmounted},
 		{"pin", (*family).pin},
 		{"prune the parent", (*family).pruneParent},
-		{"prune a fork", func(f *family, t *testing.T) { f.prune(t, f.anyFork(t)) }},
 		{"drop the parent's history", (*family).dropParentsHistory},
-		{"drop a fork's history", func(f *family, t *testing.T) { f.dropHistory(t, f.anyFork(t)) }},
 		{"delete a fork", func(f *family, t *testing.T) { f.deleteFork(t, f.anyFork(t)) }},
 	}
+	variants := []familyStep{
+		{"rewind an unmounted member", (*family).rewindUnmounted},
+		{"prune a fork", func(f *family, t *testing.T) { f.prune(t, f.anyFork(t)) }},
+		{"drop a fork's history", func(f *family, t *testing.T) { f.dropHistory(t, f.anyFork(t)) }},
+	}
+	return append(kinds, soak.Size(nil, variants)...)
 }
 
 // familiesEqualTheirShadows takes a workspace and its forks through all steps in a random order, several times. The first
