@@ -1,9 +1,9 @@
 package bench
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// Each file is random hexadecimal text, which the store compresses to half of this size.
+	// The first half of each file is random. The store compresses the rest to almost nothing.
 	forkFileBytes = 28_000
 	parentSize    = 256 << 20
 	editedFile    = "0/0"
@@ -102,12 +102,12 @@ func forkTemplate(of client.Checkpoint) v1alpha1.WorkspaceTemplate {
 func (w *forksWorld) newParent() (mounted, client.Checkpoint) {
 	w.b.Helper()
 	parent := w.mustMount(w.newSandbox(w.nodes[0]), "ada", w.newName("parent"), emptyTemplate())
-	random := make([]byte, forkFileBytes/2)
+	content := bytes.Repeat([]byte("text\n"), forkFileBytes/5)
 	for i := range w.scale.files {
 		dir := filepath.Join(parent.dir, fmt.Sprint(i/20))
 		must(w.b, os.MkdirAll(dir, 0o755))
-		_, _ = rand.Read(random) // never fails
-		must(w.b, os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), hex.AppendEncode(nil, random), 0o644))
+		_, _ = rand.Read(content[:forkFileBytes/2]) // never fails
+		must(w.b, os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), content, 0o644))
 	}
 	return parent, w.save(parent)
 }

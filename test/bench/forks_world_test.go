@@ -58,11 +58,13 @@ type forkNode struct {
 func newForksWorld(b *testing.B) *forksWorld {
 	b.Helper()
 	agent, storeProxy, controller := build(b, "cmd/node-mounts-agent"), build(b, "cmd/node-mounts-store"), build(b, "cmd/node-mounts-controller")
-	w := &forksWorld{release: newRelease(b), scale: newForksScale(), minio: storetest.StartMinIO(b)}
+	w := &forksWorld{scale: newForksScale(), minio: storetest.StartMinIO(b)}
+	controllersFront := w.newFront(b)
+	w.release = newRelease(b, "store.url="+controllersFront.URL(storePrefix), "store.secretName=store")
 	for i := range w.nodes {
 		w.nodes[i] = w.startNode(fmt.Sprint("node-", i), agent, storeProxy)
 	}
-	_, socket := startStoreProxy(b, storeProxy, w.minio, w.newFront())
+	_, socket := startStoreProxy(b, storeProxy, w.minio, controllersFront)
 	exports := "127.0.0.1:" + ports.Reserve(b)
 	w.startController(controller, "controller")
 	w.startController(controller, "workspaces", "--store-socket="+socket, "--exports-listen="+exports, "--agent-selector=")
@@ -90,8 +92,8 @@ func (p serviceProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	return direct.RoundTrip(r)
 }
 
-func (w *forksWorld) newFront() *storetest.Front {
-	front := newSlowFront(w.b, w.minio)
+func (w *forksWorld) newFront(b *testing.B) *storetest.Front {
+	front := newSlowFront(b, w.minio)
 	front.SetFaults(func(r storetest.Request) storetest.Fault {
 		if r.Method == http.MethodPut && strings.HasSuffix(r.Key, ".pack") {
 			w.packWrites.Add(1)
@@ -109,7 +111,7 @@ func (w *forksWorld) startNode(name, agent, storeProxy string) forkNode {
 	}, metav1.CreateOptions{})
 	must(w.b, err)
 	c := &cluster{b: w.b, pods: w.admin.CoreV1().Pods(namespace), config: writeKubeconfig(w.b, w.configOf(agentAccount, object))}
-	front := w.newFront()
+	front := w.newFront(w.b)
 	return forkNode{startStoreNode(&world{cluster: c, path: agent}, name, storeProxy, w.minio, front), name, front}
 }
 

@@ -54,7 +54,8 @@ type release struct {
 	objects dynamic.Interface
 }
 
-func newRelease(b *testing.B) *release {
+// newRelease takes further values of the chart, as NAME=VALUE.
+func newRelease(b *testing.B, values ...string) *release {
 	b.Helper()
 	log.SetLogger(logr.Discard()) // envtest warns if no logger is set
 	config := apiserver.Start(b).Admin
@@ -62,6 +63,9 @@ func newRelease(b *testing.B) *release {
 	c := &release{b: b, config: config, admin: kubernetes.NewForConfigOrDie(config), objects: dynamic.NewForConfigOrDie(config)}
 	helm := exec.Command(filepath.Join(os.Getenv(helmEnv), "helm"), "template", "node-mounts", "../../charts/node-mounts", "-n", releaseNamespace,
 		"--kube-version=v1.37.0", "--set", "profile=sandboxes,sharedVolume.claimName=shared,namespaces={"+namespace+"}")
+	for _, value := range values {
+		helm.Args = append(helm.Args, "--set", value)
+	}
 	helm.Stderr = os.Stderr
 	manifest, err := helm.Output()
 	must(b, err)
