@@ -156,7 +156,8 @@ func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
 func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 	pods.each(t, func(t *testing.T, p *corev1.Pod) {
 		w.ok(t, 0, "grant", p.Name, "-n", runtimes, "--kind=git", "--source", w.app().Source, "--revision", w.commit, "--mode=cow", "--size=64Mi", "--target=app", "--wait")
-		defer w.ok(t, 0, "revoke", p.Name, "app", "-n", runtimes, "--discard")
+		defer w.in(t, p, "sh", "-c", "ls "+appDir+" || true") // or gVisor's cache keeps the Pod from its next user
+		defer w.ok(t, 0, "revoke", p.Name, "app", "-n", runtimes, "--discard", "--wait")
 		w.in(t, p, "sh", "-ec", "mkfifo /tmp/command /tmp/result; cd "+appDir+"; echo lost >README.md; "+
 			"(read -r _ </tmp/command; set +e; touch late >/tmp/result 2>&1; read -r _ </tmp/command) </dev/null >/dev/null 2>&1 &")
 

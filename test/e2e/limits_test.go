@@ -38,7 +38,8 @@ import (
 //     TestSecretsCannotExhaustTheAgentsMemory and TestRunningAndExitedChildrenAreLimited
 //   - threads on NFS servers and for the store: TestOnePodCannotBlockThreadsOnEverNewServers and
 //     TestCanceledCallsOnASlowVolumeFailNoOtherPod
-//   - the memory of git and of a save: TestGitsResourceLimitsAreEnforced and TestChangesThatDoNotFitInMemoryAreRefused
+//   - the memory of git and of a save: TestGitsResourceLimitsAreEnforced and
+//     TestWithoutASlotASaveOfAHugeDirectoryNeitherWaitsNorTakesMuchMemory
 //   - the disk space of a bridge: TestEachPodHasItsOwnSandboxOnlyDirectoryWithinTheNodesLimit
 //   - the agent's workers: TestBlockedReconcilesDoNotKeepOtherPodsWaiting. The rate of Events is client-go's
 //   - the order of turns: TestUsersTakeTurnsInTheQueue

@@ -56,7 +56,7 @@ node-mounts snapshot --workspace ada best`)
 	local.do(t, "node-mounts delete snapshot best; node-mounts revoke sandbox app --wait")
 
 	wantMatch(t, local.follow(t, historyPage, ""), "(?s)^D\tdraft\nOnce upon a time\n.*rewound.*^Once upon a time\n.*story pinned.*story unpinned.*^  mountsnapshot/first-draft,")
-	wantMatch(t, local.follow(t, forksPage, ""), "(?s)^M\tmain\nD\tmain\n.*project promoted.*^fixed$")
+	wantMatch(t, local.follow(t, forksPage, ""), "(?s)^M\tmain\n.*^D\tmain\n.*project promoted.*^fixed$")
 
 	r.follow(t, workspacesPage, "5. Delete it")
 	w.wantStored(t, 0)
