@@ -148,7 +148,8 @@ func (o *readOptions) selectMounted(ctx context.Context, op *operation, target s
 	if o.checkpoint.selected != nil {
 		return nil
 	}
-	return op.saveBeforeRead(ctx, name)
+	o.checkpoint.selected, err = op.saveBeforeRead(ctx, name)
+	return err
 }
 
 // transfer runs action on what o.spec names. It uses its own client, because --request-timeout would end a long download.

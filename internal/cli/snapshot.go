@@ -108,7 +108,7 @@ func (o *snapshotOptions) take(ctx context.Context, op *operation, name string) 
 		return nil, err
 	}
 	if isOfPresentState := o.of.Checkpoint == 0 && o.of.Recovered == ""; isOfPresentState {
-		if err := op.saveBeforeRead(ctx, o.of.Name); err != nil {
+		if _, err := op.saveBeforeRead(ctx, o.of.Name); err != nil {
 			return nil, err
 		}
 	}

@@ -50,18 +50,22 @@ func (o *operation) workspaceAt(ctx context.Context, target string) (string, err
 	return "", cmdline.WithHint(&client.MountError{Target: target, Reason: v1alpha1.ReasonWorkspaceRequired}, hint)
 }
 
-// saveBeforeRead makes the present state of a workspace its newest checkpoint. A user with whom the workspace is only
-// shared may read it but not save it, and gets a warning instead.
-func (o *operation) saveBeforeRead(ctx context.Context, name string) error {
-	err := o.change(ctx, name, func(ctx context.Context, c workspaceChange) error {
-		_, err := c.requests.Save(ctx, c.namespace, name, "", c.caller)
+// saveBeforeRead saves a workspace, and returns the checkpoint with its present state, or nil if there is none. A user with
+// whom the workspace is only shared may read it but not save it, and gets a warning instead.
+func (o *operation) saveBeforeRead(ctx context.Context, name string) (*client.Checkpoint, error) {
+	var saved client.Checkpoint
+	err := o.change(ctx, name, func(ctx context.Context, c workspaceChange) (err error) {
+		saved, err = c.requests.Save(ctx, c.namespace, name, "", c.caller)
 		return err
 	})
 	if apierrors.IsForbidden(err) {
 		fmt.Fprintf(o.errOut, "warning: you may not save the workspace %s, so any changes since its last save are missing\n", name)
-		return nil
+		return nil, nil
 	}
-	return err
+	if err != nil || saved.Number == 0 {
+		return nil, err
+	}
+	return &saved, nil
 }
 
 // warn prints err, unless it is nil, with its remedy.
