@@ -49,6 +49,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			lost := newCopyNode(t)
 			n := copyNodeBeside(t, lost)
 			old, p, m := lost.RunningPod("old"), n.RunningPod("new"), workspaceOf(n, scratch("w"))
+			lowerBudget(n, m)
 			mustMount(old, m)
 			write(old, "w/file", "saved")
 			write(old, "w/large", string(randomBytes(6*mebibyte))) // a small checkpoint would always have room
@@ -65,7 +66,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			mustHaveLost(p, "w", grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.Newest().SavedAt})
 			must(t, os.Remove(filepath.Join(p.VolumePath(), "w/large")))
 			var newest string
-			for range 4 { // until the checkpoint of the lost node has given way
+			for range 4 { // until the checkpoint of the lost node is dropped
 				newest = string(randomBytes(8 * mebibyte))
 				write(p, "w/file", newest)
 				mustSave(p, "w")
