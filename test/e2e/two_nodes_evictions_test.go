@@ -34,11 +34,11 @@ type savingPod struct {
 	*corev1.Pod
 }
 
-func (c twoNodes) runSavingPod(t *testing.T, name string) savingPod {
+func (c twoNodes) runSavingPod(t *testing.T, name string, gracePeriod time.Duration) savingPod {
 	t.Helper()
 	w := c.second
 	p := w.run(t, w.here(pooled(t, name, func(r *client.Runtime) {
-		r.Command, r.TerminationGracePeriod = []string{"sh", "-c", saveOnTerm}, 50*time.Second
+		r.Command, r.TerminationGracePeriod = []string{"sh", "-c", saveOnTerm}, gracePeriod
 	})))
 	w.session(t, p, c.s3.Key())
 	w.mustGrant(t, p, home(name), bucketOf(p, "bucket", grant.ReadWrite))
@@ -91,7 +91,8 @@ func isDaemon(p *corev1.Pod) bool {
 // autoscalerEvicts sends the evictions of cluster-autoscaler, which does not run here. By default it evicts
 // the Pods of DaemonSets too, unless they opt out (utils/daemonset.PodsToEvict).
 func autoscalerEvicts(t *testing.T, c twoNodes) {
-	tasks, p := c.startTasks(t, "scaled-down", c.runHeirs(t), nil), c.runSavingPod(t, "scaled-down")
+	// The Pod saves only after the tasks have ended, which includes an outage of the store.
+	tasks, p := c.startTasks(t, "scaled-down", c.runHeirs(t), nil), c.runSavingPod(t, "scaled-down", 10*time.Minute)
 	endTasks(t, tasks, func() {
 		for _, daemon := range c.second.evict(t, func(p *corev1.Pod) bool {
 			return !isDaemon(p) || p.Annotations["cluster-autoscaler.kubernetes.io/enable-ds-eviction"] != "false"
@@ -104,7 +105,7 @@ func autoscalerEvicts(t *testing.T, c twoNodes) {
 
 // everyPodIsEvicted ignores that annotation. The Pod saves after the agent has been replaced.
 func everyPodIsEvicted(t *testing.T, c twoNodes) {
-	p, w := c.runSavingPod(t, "evicted"), c.second
+	p, w := c.runSavingPod(t, "evicted", 50*time.Second), c.second
 	agent := w.agentPod(within(t, time.Minute), t)
 	if daemons := w.evict(t, func(*corev1.Pod) bool { return true }); len(daemons) != 2 {
 		t.Fatalf("evicted %d Pods of DaemonSets, want the agent and the supervisor", len(daemons))
@@ -112,7 +113,7 @@ func everyPodIsEvicted(t *testing.T, c twoNodes) {
 	must(t, w.WaitDeleted(within(t, time.Minute), system, agent.Name))
 	w.agentPod(within(t, time.Minute), t)
 	p.save(t)
-	c.runSavingPod(t, "after-evictions").deleteAndSave(t)
+	c.runSavingPod(t, "after-evictions", 50*time.Second).deleteAndSave(t)
 }
 
 func (p savingPod) deleteAndSave(t *testing.T) {
@@ -122,7 +123,7 @@ func (p savingPod) deleteAndSave(t *testing.T) {
 }
 
 func nodeIsDrained(t *testing.T, c twoNodes) {
-	p := c.runSavingPod(t, "drained")
+	p := c.runSavingPod(t, "drained", 50*time.Second)
 	defer c.first.mustKubectl(t, "uncordon", c.second.Name())
 	drained := make(chan struct{})
 	go func() {

@@ -38,6 +38,9 @@ type twoNodes struct {
 //soak:also workspaces
 func TestTwoNodes(t *testing.T) {
 	c, bucket := startTwoNodes(t, nil), startBucketStore(t)
+	if !soak.Enabled() { // thousands of requests follow each other
+		bucket.front.SetLatency(time.Millisecond)
+	}
 	c.installWithBucket(t, bucket)
 	run := c.runner(t)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
