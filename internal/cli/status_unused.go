@@ -51,9 +51,10 @@ func (s *statusOptions) expectNone(ctx context.Context) error {
 			"to keep the release instead, `helm rollback` to its last revision")
 }
 
-// expectSaved fails while a node has a workspace, except for those of the ignored Pods, by "NAMESPACE/NAME".
+// expectSaved fails while a node has a workspace, except for those of the ignored Pods, by "NAMESPACE/NAME". It also
+// fails while there is a temporary workspace, whose deletion needs the workspace controller.
 func (s *session) expectSaved(ctx context.Context, ignored map[string]bool) error {
-	inUse, err := s.listWorkspacesInUse(ctx)
+	inUse, temporary, err := s.listWorkspacesInUse(ctx)
 	if err != nil && !apierrors.IsNotFound(err) {
 		return fmt.Errorf("list the Workspaces%s: %w", inNamespace(s.namespace), err)
 	}
@@ -66,17 +67,24 @@ func (s *session) expectSaved(ctx context.Context, ignored map[string]bool) erro
 				"wait until `kubectl get workspaces -A` shows no Pod; if that node is lost, mount the workspace elsewhere once, or delete it")
 		}
 	}
+	if temporary != "" {
+		return cmdline.CheckFailed(fmt.Errorf("there are still forks or temporary workspaces, such as %s", temporary),
+			"without the workspace controller, they would keep their namespace from being deleted: promote them or take snapshots, and delete them; "+
+				"if you will reinstall, or another release serves them, pass --no-hooks")
+	}
 	return nil
 }
 
-// listWorkspacesInUse returns the Workspaces that a node holds. It reads pages, because all the idle ones would not fit
-// into the hook's memory.
-func (s *session) listWorkspacesInUse(ctx context.Context) (inUse []v1alpha1.Workspace, err error) {
+// listWorkspacesInUse returns the Workspaces that a node holds, and the "NAMESPACE/NAME" of one temporary workspace or "".
+// It reads pages, because all the idle ones would not fit into the hook's memory.
+func (s *session) listWorkspacesInUse(ctx context.Context) (inUse []v1alpha1.Workspace, temporary string, err error) {
 	keepIfInUse := func(item []byte) error {
 		var w v1alpha1.Workspace
 		err := decode.ObjectOrPlaceholder(item, &w)
 		if slices.Contains(w.Finalizers, v1alpha1.WorkspaceFinalizer) {
 			inUse = append(inUse, w)
+		} else if w.Spec.IsTemporary() {
+			temporary = w.Namespace + "/" + w.Name
 		}
 		return err
 	}
@@ -84,12 +92,12 @@ func (s *session) listWorkspacesInUse(ctx context.Context) (inUse []v1alpha1.Wor
 	for {
 		response := s.requestList(s.namespace, "workspaces").Param("limit", "1000").Param("continue", page.Continue).Do(ctx)
 		if err := response.Error(); err != nil { // more detailed than the error from Raw
-			return nil, err
+			return nil, "", err
 		}
 		text, _ := response.Raw()
 		page, err = decode.EachItem(bytes.NewReader(text), keepIfInUse)
 		if err != nil || page.Continue == "" {
-			return inUse, err
+			return inUse, temporary, err
 		}
 	}
 }

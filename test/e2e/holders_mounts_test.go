@@ -218,6 +218,7 @@ func lingeringHoldersBlockNothing(t *testing.T, w *holderWorld) {
 	w.mustKubectl(t, "uncordon", w.Name())
 
 	leaveHolders(claimMount("kept"), tools)
+	w.deleteTemporaryWorkspaces(t)
 	w.mustHelm(t, "uninstall", helmRelease)
 	w.noHolderLeft(t)
 }

@@ -91,11 +91,19 @@ func followBindingsGuide(t *testing.T, w *cowWorld) {
 	// Without a controller no namespace hangs because of objects that are left.
 	apply()
 	w.remove(t, p)
+	w.deleteTemporaryWorkspaces(t)
 	w.mustHelm(t, "uninstall", helmRelease)
 	must(t, w.api.CoreV1().Namespaces().Delete(within(t, time.Minute), runtimes, metav1.DeleteOptions{}))
 	if out, err := w.kubectl(t, "", "wait", "--for=delete", "--timeout=120s", "namespace/"+runtimes); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
+}
+
+// deleteTemporaryWorkspaces deletes those that earlier subtests have left, for which Helm would refuse to uninstall.
+func (w *world) deleteTemporaryWorkspaces(t *testing.T) {
+	t.Helper()
+	const names = `{{range .items}}{{if or .spec.temporary .spec.fork}}{{.metadata.namespace}} {{.metadata.name}}{{"\n"}}{{end}}{{end}}`
+	reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig()}.do(t, "kubectl get workspaces -A -o go-template='"+names+"' | xargs -r -L1 kubectl delete workspace --timeout 2m -n")
 }
 
 // kubectl runs it with an input, against the cluster.

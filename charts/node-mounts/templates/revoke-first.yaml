@@ -1,7 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- /*
 Makes `helm uninstall` fail while Pods have mounts, which would be stuck in Terminating without agents, or while nodes
-have Workspaces, which would lose their changes and keep their finalizer. Old Helm
+have Workspaces, which would lose their changes and keep their finalizer, as temporary ones would too. Old Helm
 versions print only the hook's name, so the name is the instruction. `helm template` omits the hook, because kubectl
 would apply it like any other object.
 */ -}}
