@@ -316,7 +316,7 @@ func (c cluster) removeValidation() {
 		c.eventually("the new schema of "+kind, func() error {
 			probe := fmt.Sprintf(`{"apiVersion": %q, "kind": %q, "metadata": {"name": "probe"}, "user": "", "allAuthors": "", "data": %s, "spec": %s}`, v1alpha1.GroupVersion, kind, data, map[string]string{
 				"MountBinding": `{"pods": {"name": ""}}`, "MountPolicy": `{"namespaceSelector": {}, "allow": [{"home": {"path": ""}}]}`,
-				"MountSnapshot": `{"user": ""}`, "Workspace": `{"user": ""}`, "MountExport": `{"user": ""}`, "MountRestriction": `{}`, "RetainedData": `{}`,
+				"MountSnapshot": `{"workspace": {"name": ""}}`, "Workspace": `{"user": ""}`, "MountExport": `{"user": ""}`, "MountRestriction": `{}`, "RetainedData": `{}`,
 			}[kind])
 			return c.raw(http.MethodPost, kind).Param("dryRun", metav1.DryRunAll).Body([]byte(probe)).Do(c.Context()).Error()
 		})

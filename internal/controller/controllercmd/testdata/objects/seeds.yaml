@@ -55,9 +55,10 @@ spec:
           saveIntervalSeconds: 5
           attempt: 1
           idleTTLSeconds: 86400
-          history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
+          history: {budget: 1Gi, keepLast: 1, keepHourly: 1, keepDaily: 1}
     - {target: image, workspace: {name: from-image, template: {image: {reference: example.org/a}}}}
     - {target: copy, workspace: {name: from-snapshot, template: {snapshot: {name: a, secretName: git}}}}
+    - {target: fork, workspace: {name: from-workspace, template: {fork: {workspace: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}}}}
     - {target: empty, workspace: {name: from-nothing, template: {empty: {}}}}
 status:
   workspaces: [{name: from-git, target: git, appliedTemplate: a, awaitedRecord: 1, writer: a, totalBytes: 1, writtenBytes: 1}]
@@ -126,9 +127,10 @@ spec:
   acceptLoss: [b]
   discard: [b]
   idleTTLSeconds: 86400
-  history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
+  history: {budget: 1Gi, keepLast: 1, keepHourly: 1, keepDaily: 1}
   saveNote: a
-  rewind: {request: 2, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
+  pins: [{checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}]
+  rewind: {request: 2, fork: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
   dropHistory: {request: 2, before: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
 status:
   conditions:
@@ -160,6 +162,10 @@ status:
   lastUsedAt: "2026-01-01T00:00:00Z"
   target: a
   keptCheckpoints: 1
+  historyBytes: 1
+  droppedCheckpoints: {count: 1, lastDroppedAt: "2026-01-01T00:00:00Z"}
+  pins: [{checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000", reason: Pinned, message: a}]
+  forks: [a]
   checkpoint: &checkpoint
     number: 2
     digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
@@ -167,6 +173,7 @@ status:
     note: a
     addedBytes: 1
     rewoundTo: 1
+    promotedFrom: a
   saveRequestCheckpoint: *checkpoint
   rewind: {request: 1, reason: Completed, message: a, checkpoint: *checkpoint, previous: *checkpoint}
   dropHistory: {request: 1, reason: Completed, message: a}
@@ -191,6 +198,15 @@ status:
   objectUID: a
   base: {summary: a, image: {reference: example.org/a}}
 ---
+kind: Workspace
+spec:
+  user: mallory
+  fork: {workspace: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
+status:
+  size: 1Gi
+  base: {summary: a, empty: {}}
+  parent: {name: a, checkpoint: 1, diskBytes: 1}
+---
 kind: RetainedData
 data:
   kind: Workspace
@@ -205,8 +221,10 @@ data:
     revision: main
     image: {reference: example.org/a}
     snapshot: {name: a, secretName: git}
+    fork: {workspace: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
     size: 1Gi
-    history: {keepLast: 1, keepHourly: 1, keepDaily: 1}
+    history: {budget: 1Gi, keepLast: 1, keepHourly: 1, keepDaily: 1}
+  forks: [a]
   bytes: 1
   reason: Deleted
   deletedAt: "2026-01-01T00:00:00Z"
@@ -224,7 +242,7 @@ spec:
   namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: default}, matchExpressions: [{key: a, operator: NotIn, values: [b]}]}
   limits: {objects: 100000, holders: 1, nodeDisk: 1Gi, stored: 1Gi}
   allow:
-    - {empty: {}, copyOnWrite: {maxSize: 1Gi, snapshotNames: [a], workspaceNames: [a]}}
+    - {empty: {}, copyOnWrite: {maxSize: 1Gi, maxHistoryBudget: 1Gi, snapshotNames: [a], workspaceNames: [a]}}
     - {home: {path: a}, owners: ["0:0"], readOnly: false, allowExec: true}
     - {bridge: {uid: a, secretNames: [a]}}
     - {bucket: {name: bucket, prefix: a, roles: [a], secretNames: [a]}}
