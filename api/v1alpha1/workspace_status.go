@@ -112,6 +112,10 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	LostRecord WriterID `json:"lostRecord,omitempty"`
+	// store is the store that this status describes.
+	//
+	// +optional
+	Store StoreReference `json:"store,omitzero"`
 	// omitted describes what the last save could not store, such as devices.
 	//
 	// +optional
@@ -120,6 +124,10 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	PodName Text `json:"podName,omitempty"`
+	// podUID is the UID of that Pod.
+	//
+	// +optional
+	PodUID Text `json:"podUID,omitempty"`
 	// target is where a Pod has last mounted the workspace. Clients use it as the default target of a fork.
 	//
 	// +optional
@@ -280,4 +288,21 @@ type RecoveredChanges struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
+}
+
+// StoreReference identifies a store.
+//
+// +kubebuilder:validation:MinProperties=1
+type StoreReference struct {
+	// name is the location of its bucket, or the name of its PersistentVolumeClaim.
+	//
+	// +optional
+	Name Text `json:"name,omitempty"`
+	// generation is the chart value store.generation, which an administrator raises after replacing the store. It changes
+	// here once the workspace continues in the new store.
+	//
+	// +optional
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	Generation int64 `json:"generation,omitempty"`
 }

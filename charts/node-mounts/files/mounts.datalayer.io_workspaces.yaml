@@ -1183,6 +1183,11 @@ spec:
                 maxLength: 1024
                 minLength: 1
                 type: string
+              podUID:
+                description: podUID is the UID of that Pod.
+                maxLength: 1024
+                minLength: 1
+                type: string
               record:
                 description: |-
                   record is the number of the latest record in the store, once the workspace was opened or saved. After
@@ -1457,6 +1462,25 @@ spec:
                     type: boolean
                 required:
                 - ref
+                type: object
+              store:
+                description: store is the store that this status describes.
+                minProperties: 1
+                properties:
+                  generation:
+                    description: |-
+                      generation is the chart value store.generation, which an administrator raises after replacing the store. It changes
+                      here once the workspace continues in the new store.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  name:
+                    description: name is the location of its bucket, or the name of
+                      its PersistentVolumeClaim.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                 type: object
               storeID:
                 description: storeID names the directory in the store. It stays the

@@ -39,6 +39,10 @@ type Catalog struct {
 	Reader client.Reader
 	Writer client.Client
 	Store  storesource.Source
+	// StoreName identifies the store, and StoreSameAs is an earlier name of the same one. Either may be "".
+	StoreName, StoreSameAs string
+	// StoreGeneration is raised by an administrator who has replaced the store (docs/adr/0076).
+	StoreGeneration int64
 
 	// NamespaceStored is how many bytes all authors of a namespace may store together.
 	NamespaceStored int64

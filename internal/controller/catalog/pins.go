@@ -107,6 +107,10 @@ func (c *Catalog) commitPins(ctx context.Context, namespace string, parent recor
 func (c *Catalog) PinForFork(ctx context.Context, fork *v1alpha1.Workspace, parent records.Parent) error {
 	pin := records.Pin{Checkpoint: parent.Checkpoint, Forks: map[string]string{fork.Status.StoreID: fork.Name}}
 	err := c.changePins(ctx, fork.Namespace, parent, func(head *records.Record) error {
+		if head.Generation != c.StoreGeneration { // see records.Record.ContinueFrom
+			c.RequestWorkspace(workers.Request(fork.Namespace, parent.Name))
+			return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the Workspace %s to continue in the replaced store", parent.Name)
+		}
 		return c.AddPin(ctx, c.Series(fork.Namespace, parent.ID), head, pin, parent.Root)
 	})
 	return PinProblem(parent.Name, err)

@@ -33,6 +33,8 @@ import (
 // workspaceFlags are the flags that are specific to the workspace controller.
 type workspaceFlags struct {
 	root, storeSocket, lease, agentSelector string
+	storeName, storeSameAs                  string
+	storeGeneration                         int64
 	stored, gitCheckoutSize                 resource.QuantityValue
 	retention, checkInterval                time.Duration
 	server                                  exports.Server
@@ -78,6 +80,9 @@ and then purged. Several instances need --leader-elect.`,
 	s.addCommonFlags(cmd)
 	cmd.Flags().StringVar(&f.root, "root", "/store", "`directory` at which "+storedir.Root+" of the shared volume is mounted")
 	cmd.Flags().StringVar(&f.storeSocket, "store-socket", "", "`path` of the store proxy's socket, for a store in a bucket; it replaces --root")
+	cmd.Flags().StringVar(&f.storeName, "store-name", "", "`text` that identifies the store; a workspace that was mounted from another store is left alone")
+	cmd.Flags().StringVar(&f.storeSameAs, "store-same-as", "", "earlier --store-name `text` of the same store")
+	cmd.Flags().Int64Var(&f.storeGeneration, "store-generation", 0, "the node agents' store.generation; a higher `number` declares that the store was replaced")
 	cmd.Flags().StringVar(&f.lease, "lease", "node-mounts-workspaces", "`name` of the Lease for --leader-elect")
 	cmd.Flags().Var(&f.stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
 	cmd.Flags().Var(&f.gitCheckoutSize, "git-checkout-size", "`size` that a workspace is charged for its Git base until that is stored")
@@ -108,6 +113,7 @@ func (s settings) runWorkspaces(ctx context.Context, restConfig *rest.Config, f 
 	}
 	c := &catalog.Catalog{
 		Names: grant.NamesFor(s.prefix), Writer: m.GetClient(), Store: f.newStore(),
+		StoreName: catalog.Truncate(f.storeName), StoreSameAs: catalog.Truncate(f.storeSameAs), StoreGeneration: f.storeGeneration,
 		NamespaceStored: f.stored.Value(), GitCheckoutSize: f.gitCheckoutSize.Value(),
 		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Clock: clock.RealClock{},
 		MergeSlots: semaphore.NewWeighted(1),

@@ -32,6 +32,7 @@ type facts struct {
 	// See Reconciler for these.
 	retention        time.Duration
 	releaseNamespace string
+	generation       int64
 
 	// isInUse is true if an object's status names the directory. objectExists is also true if only the head names the object.
 	isInUse, objectExists bool
@@ -52,6 +53,7 @@ const (
 	markDeleted           // start the retention
 	restartRetention      // for an object that waits, or for data from a backup
 	transfer              // give the directory to the present namespace
+	enterGeneration       // let a node save its changes in a store that has replaced another
 	purge
 	refusePurge
 	cleanTombstone // delete what a crash or a late write has left beside the tombstone
@@ -88,6 +90,8 @@ func (f facts) nextStep() step {
 		return purge
 	case f.needsMoreTime():
 		return restartRetention
+	case dir.Head.Object.Kind == records.KindWorkspace && dir.Head.Generation != f.generation:
+		return enterGeneration
 	}
 	return noStep
 }
@@ -212,7 +216,7 @@ func (f facts) nextReconcile() time.Duration {
 	switch {
 	case f.isInUse, dir.State == catalog.Absent, dir.State == catalog.Unreadable:
 		return 0
-	case f.nextStep() == purge:
+	case f.nextStep() == purge, f.nextStep() == enterGeneration:
 		return workers.ConflictDelay
 	}
 	// A node's last save, another cluster's commit and a late write beside a tombstone all become less likely with time.

@@ -107,11 +107,17 @@ func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) erro
 	if err != nil {
 		return err
 	}
-	if v1alpha1.PurgeRequested(o) {
-		return r.Purge(ctx, dir)
+	isRequested := v1alpha1.PurgeRequested(o)
+	if !isRequested {
+		if goesWithCRD, err := r.wentWithItsCRD(ctx, o); goesWithCRD || err != nil {
+			return err
+		}
 	}
-	if goesWithCRD, err := r.wentWithItsCRD(ctx, o); goesWithCRD || err != nil {
-		return err
+	switch {
+	case dir.State == catalog.Absent:
+		return r.purgeLost(ctx, o, dir)
+	case isRequested:
+		return r.Purge(ctx, dir)
 	}
 	if err := r.Purge(ctx, dir); !errors.Is(err, ErrHasForks) || dir.State == catalog.Unreadable {
 		return err
@@ -119,6 +125,21 @@ func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) erro
 	marked := dir.Head
 	marked.DeletedAt = r.Clock.Now().UTC()
 	return r.commit(ctx, &dir, marked, "recording the deletion")
+}
+
+// purgeLost commits a tombstone in place of a workspace's lost directory. Without one, a node would keep its copy for ever.
+func (r *Reconciler) purgeLost(ctx context.Context, o client.Object, dir catalog.Directory) error {
+	w, isWorkspace := o.(*v1alpha1.Workspace)
+	if !isWorkspace || !w.Opened() {
+		return nil
+	}
+	namespace, err := r.Identify(ctx, dir.Namespace)
+	if err != nil {
+		return err
+	}
+	dir.Head = records.Record{Number: w.Status.Record, Object: catalog.WithIdentity(records.Object{}, w, namespace), Purged: true, KeepTombstone: true}
+	r.Audit(dir.AuditRecord(audit.PurgeData))
+	return r.commit(ctx, &dir, dir.Head, "recording the purge")
 }
 
 func isPurgedAtDeletion(o client.Object) bool {

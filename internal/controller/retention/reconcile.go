@@ -54,7 +54,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Resu
 func (r *Reconciler) readFacts(ctx context.Context, req ctrl.Request, deleted *deletion) (f facts, err error) {
 	f = facts{
 		dir: catalog.Directory{Namespace: req.Namespace, ID: req.Name}, isServed: r.Serves(req.Namespace),
-		retention: r.Retention, releaseNamespace: r.ReleaseNamespace,
+		retention: r.Retention, releaseNamespace: r.ReleaseNamespace, generation: r.StoreGeneration,
 	}
 	// The names may come from a forged RetainedData, which then shows a directory that is absent.
 	if isFileName(req.Namespace) && isFileName(req.Name) {
@@ -133,6 +133,10 @@ func (r *Reconciler) takeStep(ctx context.Context, f *facts) (err error) {
 	case transfer:
 		r.Audit(dir.AuditRecord(audit.AllowAdoption))
 		err = r.commit(ctx, dir, f.transferredHead(), "allowing the adoption")
+	case enterGeneration:
+		head := dir.Head
+		head.EnterGeneration(f.generation)
+		err = r.commit(ctx, dir, head, "recording the store's generation")
 	case purge, cleanTombstone:
 		err = r.purge(ctx, dir, f.namespace)
 	case refusePurge:

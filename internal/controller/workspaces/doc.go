@@ -15,7 +15,8 @@
 //  3. It carries the action out (actions.go), adds the outcome to the facts, and plans again until no action is left.
 //
 // Reading the facts takes up to three writes, which decide nothing: a save request is passed on before the head is read, a
-// commit that has timed out is fenced, and an agent is asked for its copy.
+// commit that has timed out is fenced, and an agent is asked for its copy. Once after the store was replaced, it also
+// carries the workspace over into the new store (generation.go).
 //
 // # What causes a reconcile
 //

@@ -25,6 +25,8 @@ type facts struct {
 	unreadErr error
 	// gitCheckoutSize is catalog.Catalog.GitCheckoutSize.
 	gitCheckoutSize int64
+	// store is the controller's store.
+	store v1alpha1.StoreReference
 
 	// head is the newest record. If that cannot be read, headErr is the problem, and only pod and node follow. They then
 	// describe the writer in the status, whose agent still reports, probably the same failure.
@@ -62,7 +64,8 @@ type facts struct {
 
 // readFacts reads the facts about a prepared workspace. created is its head if it has just been prepared, or else zero.
 func (r *reconciler) readFacts(ctx context.Context, w *v1alpha1.Workspace, created records.Record) (facts, error) {
-	f := facts{head: created, gitCheckoutSize: r.GitCheckoutSize, outcomes: map[action]error{}}
+	f := facts{gitCheckoutSize: r.GitCheckoutSize, outcomes: map[action]error{}}
+	f.store = v1alpha1.StoreReference{Name: r.StoreName, Generation: r.StoreGeneration}
 	// The Pod is read first, so that the head contains every commit that its agent has reported.
 	pod, err := r.GetPod(ctx, w.Namespace, w.Status.PodName)
 	if err != nil {
@@ -73,9 +76,11 @@ func (r *reconciler) readFacts(ctx context.Context, w *v1alpha1.Workspace, creat
 	}
 	if created.Number == 0 {
 		f.storeErr = catalog.StoreProblem("writing a record", r.FencePendingCommits(ctx, w.Namespace, w.Status.StoreID))
-		f.head, f.headErr = catalog.ReadHead(ctx, r.SeriesOf(w))
 	}
+	f.head, f.headErr = r.readCurrentHead(ctx, w, created)
 	switch {
+	case errors.Is(f.headErr, records.ErrConflict):
+		return f, f.headErr
 	case f.headErr != nil && w.Status.Writer == "":
 		return f, nil
 	case f.headErr != nil:
@@ -136,7 +141,7 @@ func (r *reconciler) readWriter(ctx context.Context, w *v1alpha1.Workspace, pod 
 // mayContainRecovered reports whether any writer can have been superseded. That of an adopted workspace may have been so
 // by a restored backup, which only the predecessor's status showed.
 func mayContainRecovered(w *v1alpha1.Workspace, head records.Record) bool {
-	storeHasGoneBack := w.Status.LostRecord != "" || shownNumber(head) < w.Status.Record
+	storeHasGoneBack := w.Status.LostRecord != "" || shownNumber(head) < w.Status.Record || head.Rollback.Record > 0
 	return len(head.Takeovers) > 0 || storeHasGoneBack || head.Object.Adopted
 }
 

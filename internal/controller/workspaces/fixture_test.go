@@ -46,7 +46,7 @@ var names = grant.NamesFor("")
 func TestController(t *testing.T) {
 	api := startAPI(t)
 	for name, test := range map[string]func(*testing.T, client.WithWatch){
-		"forks":      testForks,
+		"forks": testForks, "generations": testGenerations,
 		"workspaces": testWorkspaces, "history": testHistory, "expiry": testIdleWorkspaces, "retention": testRetention,
 		"snapshots": testSnapshots, "requests": testRequests,
 	} {
@@ -89,6 +89,8 @@ type fixture struct {
 	audit   bytes.Buffer
 	events  *record.FakeRecorder
 
+	// settings name the store of the controllers that start from now on.
+	settings v1alpha1.StoreReference
 	// hook runs each operation on the store.
 	hook storagetest.Hook
 	// write runs each write of the reconcilers to the API server.

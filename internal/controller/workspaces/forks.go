@@ -56,7 +56,8 @@ func (r *reconciler) readRelative(ctx context.Context, w *v1alpha1.Workspace, so
 	}
 	// The commit of a pin must not hide from the other workspace's reconcile that the store has gone back.
 	hasUnnoticedLoss := found.head.Number < other.Status.Record && other.Status.LostRecord == ""
-	if found.head.Object.UID != string(other.UID) || found.head.IsDeleted() || hasUnnoticedLoss {
+	isRestored := hasUnnoticedLoss || found.head.Generation != r.StoreGeneration
+	if found.head.Object.UID != string(other.UID) || found.head.IsDeleted() || isRestored {
 		r.RequestWorkspace(workers.RequestFor(other))
 		return found, access.Problemf(v1alpha1.ReasonInProgress, "the status of the Workspace %s does not match the store yet", other.Name)
 	}

@@ -45,8 +45,10 @@ func (p *planner) isSaved() bool {
 		return true
 	}
 	agentWatchesCopy := p.node.problem() == "" && p.pod.showsCopy
-	hasUnsavedChanges := !p.pod.report.UnsavedSince.IsZero() || p.lagsBehindReport() || p.head.LacksGit()
-	return agentWatchesCopy && p.pod.isGranted() && !hasUnsavedChanges
+	hasUnsavedChanges := !p.pod.report.UnsavedSince.IsZero() || p.lagsBehindReport()
+	awaitsNewStore := p.w.Status.Store.Generation < p.store.Generation || p.head.AwaitsRepair()
+	isStored := !hasUnsavedChanges && !awaitsNewStore && !p.head.LacksGit()
+	return agentWatchesCopy && p.pod.isGranted() && isStored
 }
 
 // setSaved sets the condition Saved, and the progress.
@@ -110,11 +112,13 @@ func completeSaveRequest(w *v1alpha1.Workspace, number int64, result records.Che
 func (p *planner) failSaveOfSupersededWriter() {
 	w := p.w
 	writer := w.Status.Writer
-	if !hasSaveRequest(w) || writer == "" || p.head.Writer.ID == writer {
+	leftUnrepaired := p.head.IsRolledBack() && p.head.Rollback.Writer == writer
+	keptItsChanges := p.head.Writer.ID == writer && !leftUnrepaired
+	if !hasSaveRequest(w) || writer == "" || keptItsChanges {
 		return
 	}
 	wasTakenOver := slices.ContainsFunc(p.head.Takeovers, func(t records.Takeover) bool { return t.From.ID == writer })
-	storeHasGoneBack := p.head.Number < w.Status.Record
+	storeHasGoneBack := p.head.Number < w.Status.Record || leftUnrepaired
 	if wasTakenOver || storeHasGoneBack {
 		failure := fmt.Sprintf("%s (writer %s) has lost the workspace before the save: see the condition ChangesLost", describeWriter(w), writer)
 		failSaveRequest(w, w.Spec.SaveRequest, failure)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 
@@ -38,7 +39,14 @@ func (p *planner) copyHead() {
 		writer = head.Writer
 	}
 	setRecord(status, shownNumber(head), writer.ID)
+	if head.IsRolledBack() && lostNumber(status) < head.Rollback.Record {
+		status.LostRecord = lostRecordName(head.Rollback.Record)
+	}
+	if head.Generation == p.store.Generation {
+		status.Store = p.store
+	}
 	status.Writer, status.PodName, status.NodeName = writer.ID, writer.Pod, writer.Node
+	status.PodUID = catalog.Truncate(writer.PodUID)
 	status.NodeUID = string(p.node.uid)
 	if p.node.hasLostCopy {
 		status.NodeUID = ""
@@ -67,7 +75,9 @@ func (p *planner) copyHead() {
 
 // wasUsed reports whether a workspace may contain a user's work. One that no node has opened can, because its first
 // checkpoint can be forked, and that fork promoted.
-func wasUsed(head records.Record) bool { return head.WasOpened() || head.Newest().Exists() }
+func wasUsed(head records.Record) bool {
+	return head.WasOpened() || head.Newest().Exists() || head.Rollback.Record > 0
+}
 
 // shownNumber returns a head's number for status.record. That is 0 until the workspace was used, which is how
 // [v1alpha1.Workspace.Opened] detects that.
@@ -83,12 +93,22 @@ func setRecord(status *v1alpha1.WorkspaceStatus, number int64, writer string) {
 	hasGoneBack := number < status.Record
 	writerSavesItAgain := writer != "" && writer == status.Writer
 	if hasGoneBack && !writerSavesItAgain {
-		status.LostRecord = fmt.Sprint("record-", status.Record)
+		status.LostRecord = lostRecordName(status.Record)
 	}
 	// The higher number stays until the next open. It is that Pod's grant.Mount.MinRecord, by which it learns of the loss.
 	if !hasGoneBack || writer != "" {
 		status.Record = number
 	}
+}
+
+const lostRecordPrefix = "record-"
+
+func lostRecordName(number int64) string { return fmt.Sprint(lostRecordPrefix, number) }
+
+// lostNumber returns the number in status.lostRecord, or 0.
+func lostNumber(status *v1alpha1.WorkspaceStatus) int64 {
+	number, _ := strconv.ParseInt(strings.TrimPrefix(status.LostRecord, lostRecordPrefix), 10, 64)
+	return number
 }
 
 // setSize raises status.size to the size in the head. A growth takes effect with its commit, even if the spec has changed

@@ -84,7 +84,7 @@ func setBaseFromSpec(w *v1alpha1.Workspace) {
 // The status cannot show that, because it lags behind the store, and may be from a backup. So the controller competes
 // with the nodes for the next record (docs/adr/0055). It purges only a directory that this very object has created.
 func (r *reconciler) abandon(ctx context.Context, w *v1alpha1.Workspace) (bool, error) {
-	all, err := r.directoriesOf(ctx, w)
+	all, err := r.directoriesOf(ctx, w.Namespace, w.Name)
 	if err != nil {
 		return false, err
 	}
@@ -100,10 +100,10 @@ func (r *reconciler) abandon(ctx context.Context, w *v1alpha1.Workspace) (bool, 
 	return err == nil, catalog.StoreProblem("abandoning the workspace", err)
 }
 
-// directoriesOf reads the directories of all workspaces that ever bore the name of w, the last changed first.
-func (r *reconciler) directoriesOf(ctx context.Context, w *v1alpha1.Workspace) ([]catalog.Directory, error) {
+// directoriesOf reads the directories of all workspaces that ever bore a name, the last changed first.
+func (r *reconciler) directoriesOf(ctx context.Context, namespace, name string) ([]catalog.Directory, error) {
 	const doing = "looking for retained data"
-	ids, err := r.ListByPrefix(ctx, w.Namespace, catalog.IDPrefix(records.KindWorkspace, w.Name))
+	ids, err := r.ListByPrefix(ctx, namespace, catalog.IDPrefix(records.KindWorkspace, name))
 	if err != nil {
 		return nil, catalog.StoreProblem(doing, err)
 	}
@@ -112,7 +112,7 @@ func (r *reconciler) directoriesOf(ctx context.Context, w *v1alpha1.Workspace) (
 	reads.SetLimit(storage.ParallelCalls)
 	for i, id := range ids {
 		reads.Go(func() (err error) {
-			found[i], err = r.Read(ctx, w.Namespace, id)
+			found[i], err = r.Read(ctx, namespace, id)
 			return err
 		})
 	}
@@ -151,7 +151,7 @@ func (r *reconciler) prepare(ctx context.Context, w *v1alpha1.Workspace) (record
 	if err != nil {
 		return records.Record{}, err
 	}
-	all, err := r.directoriesOf(ctx, w)
+	all, err := r.directoriesOf(ctx, w.Namespace, w.Name)
 	if err != nil {
 		return records.Record{}, err
 	}
@@ -249,9 +249,14 @@ func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Qu
 		return records.Record{}, err
 	}
 	w.Status.Size = cmp.Or(size, resource.NewQuantity(decision.Size, resource.BinarySI))
+	w.Status.HistoryBytes = grant.HistoryBudget(w.Status.Size.Value(), decision.HistoryBudget)
+	return recordOfStatus(w, decision.HistoryBudget, allowed.namespace), nil
+}
 
+// recordOfStatus returns a record without content, for a workspace whose status shows its base and its size. budget is that
+// of its history in bytes, or 0 for the default.
+func recordOfStatus(w *v1alpha1.Workspace, budget int64, namespace catalog.NamespaceIdentity) records.Record {
 	entry := v1alpha1.Mount{}.Resume(w)
-	w.Status.HistoryBytes = grant.HistoryBudget(entry.Size, decision.HistoryBudget)
 	origin := records.Origin{
 		Base: entry.Base(), Branch: entry.Branch, Revision: w.Spec.Revision, Secret: entry.Secret,
 		Snapshot: w.Status.Snapshot.Ref, SnapshotIsShared: w.Status.Snapshot.Shared,
@@ -259,8 +264,8 @@ func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Qu
 	if base := w.Status.Base; w.Spec.Snapshot != nil && base.Git != nil {
 		origin.Secret = base.Git.SecretName // the entry may name the Secret of spec.snapshot
 	}
-	object := records.Object{Size: entry.Size, HistoryBudget: decision.HistoryBudget, Temporary: w.Spec.IsTemporary(), Origin: origin}
-	return withSettings(records.Record{Object: catalog.WithIdentity(object, w, allowed.namespace)}, w), nil
+	object := records.Object{Size: entry.Size, HistoryBudget: budget, Temporary: w.Spec.IsTemporary(), Origin: origin}
+	return withSettings(records.Record{Object: catalog.WithIdentity(object, w, namespace)}, w)
 }
 
 // createDirectory charges a new workspace, commits its first record, and returns the head.
@@ -276,6 +281,7 @@ func (r *reconciler) createDirectory(ctx context.Context, w *v1alpha1.Workspace,
 		entry.From, entry.Checkpoint = origin.Workspace, &origin.Checkpoint
 	}
 	r.Audit(entry)
+	first.Generation = r.StoreGeneration
 	return r.Create(ctx, dir, first)
 }
 
@@ -289,7 +295,7 @@ func (r *reconciler) createFromSnapshot(ctx context.Context, w *v1alpha1.Workspa
 	if _, err := r.create(ctx, w, dir, cmp.Or(w.Spec.Size, base.Status.CopySize), allowed); err != nil {
 		return records.Record{}, err
 	}
-	return r.linkSnapshot(ctx, base, w)
+	return r.linkSnapshot(ctx, w)
 }
 
 // getBaseSnapshot returns the snapshot that a workspace starts from, or a problem unless that is stored.
@@ -324,22 +330,37 @@ func (r *reconciler) admitCopy() (done func(), _ error) {
 
 // linkSnapshot gives a workspace its own names for the packs of its base snapshot, which may then be deleted. It returns
 // the workspace's head.
-func (r *reconciler) linkSnapshot(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace) (head records.Record, _ error) {
+func (r *reconciler) linkSnapshot(ctx context.Context, w *v1alpha1.Workspace) (records.Record, error) {
 	done, err := r.admitCopy()
 	if err != nil {
 		return records.Record{}, err
 	}
 	defer done()
-	from := r.SeriesOf(s)
-	snapshotHead, err := from.Head(ctx)
-	if err == nil && snapshotHead.Newest().Root.String() != s.Status.Digest {
+	from, snapshot, err := r.readBaseSnapshot(ctx, w)
+	if err != nil {
+		return records.Record{}, err
+	}
+	head, err := checkpoints.LinkBases(ctx, r.SeriesOf(w), from, snapshot)
+	return head, baseSnapshotProblem(snapshot.Object.Name, err)
+}
+
+// readBaseSnapshot returns the records and the head of the snapshot in a workspace's status.
+func (r *reconciler) readBaseSnapshot(ctx context.Context, w *v1alpha1.Workspace) (records.Series, records.Record, error) {
+	ref, err := grant.ParseObjectRef(w.Status.Snapshot.Ref)
+	if err != nil {
+		return records.Series{}, records.Record{}, fmt.Errorf("parsing status.snapshot.ref: %w", err)
+	}
+	series := r.Series(w.Namespace, ref.ID)
+	head, err := series.Head(ctx)
+	if err == nil && head.Newest().Root.String() != ref.Digest {
 		err = fs.ErrNotExist
 	}
-	if err == nil {
-		head, err = checkpoints.LinkBases(ctx, r.SeriesOf(w), from, snapshotHead)
-	}
+	return series, head, baseSnapshotProblem(ref.Name, err)
+}
+
+func baseSnapshotProblem(name string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, pack.ErrDamaged) || catalog.IsUnreadable(err) {
-		return head, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the content of the snapshot %s is missing or damaged: %v", s.Name, err)
+		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the content of the snapshot %s is missing or damaged: %v", name, err)
 	}
-	return head, catalog.StoreProblem("linking the snapshot", err)
+	return catalog.StoreProblem("linking the base snapshot", err)
 }

@@ -58,6 +58,7 @@ func (f *fixture) newProcess() *process {
 	p := &process{f: f, Catalog: &catalog.Catalog{
 		Names: names, Reader: f.api, Writer: writer, Store: f, NamespaceStored: policy.Unlimited, GitCheckoutSize: checkoutSize,
 		AuditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), Events: f.events, Clock: f.clock,
+		StoreName: f.settings.Name, StoreGeneration: f.settings.Generation,
 	}}
 	p.RequestRetention = func(_, id string) {
 		if !slices.Contains(p.requested, id) {

@@ -498,7 +498,7 @@ func failureAtEachStep(f *workspaces) {
 	var w *v1alpha1.Workspace
 	f.untilComplete(func() { w = f.createWorkspace("") }, func() { reconcile(w) }, func() {
 		f.expectCondition(w, ready, available, "")
-		if all, err := f.workspaceReconciler().directoriesOf(f.Context(), w); len(all) != 1 || w.Opened() {
+		if all, err := f.workspaceReconciler().directoriesOf(f.Context(), w.Namespace, w.Name); len(all) != 1 || w.Opened() {
 			f.Fatalf("the directories are %+v (%v), and the status is %+v", all, err, w.Status)
 		}
 	})

@@ -173,7 +173,8 @@ func (s settings) inspectNode() (bootID string, pol plan.Policy, err error) {
 func (s settings) mounterConfig(cfg agent.Config, pods delivery.Pods, disk *diskspace.Disk) (delivery.Config, error) {
 	nfs, err := s.nfsConfig()
 	return delivery.Config{
-		Log: cfg.Log, StorageTimeout: agent.DefaultStorageTimeout, SharedVolume: cfg.SharedVolume, StoreSocket: s.storeSocketPath(),
+		Log: cfg.Log, StorageTimeout: agent.DefaultStorageTimeout, SharedVolume: cfg.SharedVolume,
+		StoreSocket: s.storeSocketPath(), StoreGeneration: s.Store.Generation,
 		ExtraVolumes: cfg.ExtraVolumes, NFS: nfs, Checkouts: s.checkoutOpener(cfg.BootID, disk, cfg.Log), CloneTimeout: s.cloneTimeout(),
 		Overlay: s.overlaySettings(cfg.BootID, disk), Holders: s.holderSettings(), Pods: pods,
 	}, err

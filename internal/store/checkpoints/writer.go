@@ -192,6 +192,9 @@ func (w Writer) replace(ctx context.Context, head records.Record, next content) 
 		r.Checkpoints = next.checkpoints
 		r.Packs = next.packs
 		r.NeedsFullSave = next.needsFullSave
+		if r.AwaitsRepair() && !r.NeedsFullSave {
+			r.Rollback.Repaired = true
+		}
 		r.Pruned = next.pruned
 		r.ReportDropped(next.droppedForSpace)
 		if w.isRecovered {

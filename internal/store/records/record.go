@@ -20,6 +20,8 @@ type Record struct {
 	// Only the workspace controller changes these fields. Recovered changes have none of them.
 
 	Object Object `json:"object,omitzero"`
+	// Generation is the store.generation in which node agents may use a workspace's record.
+	Generation int64 `json:"generation,omitempty"`
 	// AssignedAt is when the object got the directory, at its creation or by an adoption.
 	AssignedAt time.Time `json:"assigned_at,omitzero"`
 	// DeletedAt is set while the directory is retained after the deletion of its object.
@@ -47,6 +49,8 @@ type Record struct {
 	UsedAt time.Time `json:"used_at,omitzero"`
 	// Takeovers are the last few that the workspace has had, the oldest first.
 	Takeovers []Takeover `json:"takeovers,omitempty"`
+	// Rollback is from the last replacement of the store.
+	Rollback Rollback `json:"rollback,omitzero"`
 
 	// Base identifies what the checkpoints apply to. That of an image has its digest.
 	Base grant.Base `json:"base,omitzero"`
@@ -58,7 +62,8 @@ type Record struct {
 	Packs       []pack.Pack  `json:"packs,omitempty"`
 	// Damage is what the last read or check could not read.
 	Damage Damage `json:"damage,omitzero"`
-	// NeedsFullSave is set from when a pack is marked as damaged until a save has stored the copy without that pack.
+	// NeedsFullSave is set from when a pack is marked as damaged, or the store is replaced, until a save has read the
+	// whole copy.
 	NeedsFullSave bool `json:"needs_full_save,omitempty"`
 	// Pruned is what Packs held after the last prune. Their growth since then makes the next one due.
 	Pruned Pruned `json:"pruned,omitzero"`
@@ -253,7 +258,7 @@ func (r Record) IsDeleted() bool { return r.Purged || !r.DeletedAt.IsZero() }
 
 // NodeMayHaveChanges reports whether a writer of a workspace has not released it, or has lost it to another.
 func (r Record) NodeMayHaveChanges() bool {
-	hasUnreleasedWriter := r.IsOpen() || len(r.Takeovers) > 0
+	hasUnreleasedWriter := r.IsOpen() || len(r.Takeovers) > 0 || r.Rollback.Record > 0
 	return hasUnreleasedWriter && r.Object.Kind != KindSnapshot
 }
 
@@ -323,7 +328,7 @@ func (r *Record) Release(writer string) error {
 func (r Record) Loss(minRecord int64) grant.Loss {
 	loss := grant.Loss{SavedAt: r.Newest().SavedAt.Truncate(time.Second)}
 	switch {
-	case r.Number < minRecord:
+	case r.Number < minRecord, r.hasUnreportedRollback():
 		loss.Cause = grant.LossRollback
 	case !r.AwaitsResume():
 		return grant.Loss{}
@@ -335,13 +340,19 @@ func (r Record) Loss(minRecord int64) grant.Loss {
 	return loss
 }
 
-// AwaitsResume reports whether no writer has mounted the workspace since its last takeover.
+// AwaitsResume reports whether no writer has mounted the workspace since its last takeover or rollback.
 func (r Record) AwaitsResume() bool {
-	return len(r.Takeovers) > 0 && !r.Takeovers[len(r.Takeovers)-1].Resumed
+	hasUnreportedTakeover := len(r.Takeovers) > 0 && !r.Takeovers[len(r.Takeovers)-1].Resumed
+	return hasUnreportedTakeover || r.hasUnreportedRollback()
 }
 
-// MarkResumed records that the writer has mounted the workspace. It requires AwaitsResume.
+func (r Record) hasUnreportedRollback() bool { return r.IsRolledBack() && !r.Rollback.Resumed }
+
+// MarkResumed records that the writer has mounted the workspace.
 func (r *Record) MarkResumed() {
-	r.Takeovers = slices.Clone(r.Takeovers)
-	r.Takeovers[len(r.Takeovers)-1].Resumed = true
+	r.Rollback.Resumed = r.IsRolledBack()
+	if len(r.Takeovers) > 0 {
+		r.Takeovers = slices.Clone(r.Takeovers)
+		r.Takeovers[len(r.Takeovers)-1].Resumed = true
+	}
 }

@@ -37,6 +37,8 @@ const (
 	// These record the creation or growth of a Workspace, and a resume that lost changes.
 	PrepareWorkspace  Action = "prepare-workspace"
 	TakeOverWorkspace Action = "take-over-workspace"
+	// ReplaceStore records that a workspace continues in a store that has replaced another.
+	ReplaceStore Action = "replace-store"
 	// ExpireWorkspace records the deletion of a Workspace whose idle TTL has ended.
 	ExpireWorkspace Action = "expire-workspace"
 	// These record what happens to the data of a Workspace or a MountSnapshot once that is deleted. AllowAdoption gives it

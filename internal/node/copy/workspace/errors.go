@@ -56,6 +56,9 @@ func explainOpen(name string, err error) error {
 	if errors.Is(err, stored.ErrDeleted) {
 		return refuse(grant.CodeWorkspaceRefused, "the workspace %s has been deleted, and its files are retained: create the Workspace again to continue with them", name)
 	}
+	if errors.Is(err, stored.ErrOtherGeneration) { // this code makes the agent retry soon
+		return explainRecords(grant.CodeWorkspaceInUse, name, err)
+	}
 	return explainRecords(grant.CodeWorkspaceRefused, name, err)
 }
 
@@ -98,6 +101,9 @@ func explainRecords(code grant.Code, name string, err error) error {
 		return refuse(code, "the workspace %s has been deleted, and its files have been purged", name)
 	case errors.Is(err, stored.ErrOtherObject):
 		return refuse(code, "the ID in the grant is not that of the workspace %s: write NAME@ID, with its status.storeID", name)
+	case errors.Is(err, stored.ErrOtherGeneration):
+		return refuse(code, "the store was replaced, and the workspace %s waits for the workspace controller: if this lasts, see its condition Ready, "+
+			"and check that this node's agent has been restarted with the new store.generation", name)
 	case errors.Is(err, fs.ErrNotExist):
 		return errors.Join(refuse(code, "the workspace %s does not exist in this node's store: it has been deleted, or this node has another shared volume or bucket", name), err)
 	}

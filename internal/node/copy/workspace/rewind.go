@@ -138,6 +138,10 @@ func (w *workspace) finishRewind(ctx context.Context) error {
 	if w.currentState() != Rewinding {
 		return nil // it was taken over, or the Pod has let go
 	}
+	if head.Record().AwaitsRepair() { // the present state was only in a store that has been replaced
+		w.try(failed) // a new copy reports the loss
+		return nil
+	}
 	err = w.bringTo(ctx, head, head.Checkpoint())
 	if errors.Is(err, layer.ErrDamaged) || errors.Is(err, records.ErrNoCheckpoint) {
 		w.try(failed) // a new copy reports what the store has lost, and offers the remedies

@@ -59,6 +59,8 @@ type world struct {
 	log   *slog.Logger
 	// front, unless it is nil, is between all agents and the directory of the workspace's namespace.
 	front storage.Storage
+	// generation is the store generation of the agents that start from now on.
+	generation int64
 }
 
 // inWorld runs a test. It adds the transitions that occur to edges.
@@ -251,7 +253,7 @@ func (n *node) start(held *pod) {
 	a := &agent{world: n.world}
 	a.lifetime, a.kill = context.WithCancel(context.Background())
 	a.disk = n.disk.NewAgent(func(name string, run func() error) error { return a.step(a.lifetime, name, run) })
-	a.Manager = workspace.NewManager(workspace.Config{Disk: a.disk, Store: stored.New(a), SaveBase: n.saveBase, Log: n.log})
+	a.Manager = workspace.NewManager(workspace.Config{Disk: a.disk, Store: stored.New(a, n.generation), SaveBase: n.saveBase, Log: n.log})
 	n.agent = a
 	if held != nil {
 		a.Retain(held.request.Pod.UID, overlay.Retention{InUse: []string{workspaceRef}})

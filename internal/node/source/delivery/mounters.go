@@ -35,6 +35,8 @@ type Config struct {
 	SharedVolume string
 	// StoreSocket is the path of the store proxy's socket, or "" if the store is on the shared volume.
 	StoreSocket string
+	// StoreGeneration is the setting store.generation.
+	StoreGeneration int64
 
 	NFS     NFS
 	Secrets secret.Getter
@@ -97,7 +99,7 @@ func NewMounters(c Config) Mounters {
 	}
 	copies := &Overlay{
 		Settings: c.Overlay, Table: c.Table, Budget: c.Budget, Log: c.Log, Sources: sources, Git: git,
-		Store: c.newStore(bind),
+		Store: c.newStore(bind), StoreGeneration: c.StoreGeneration,
 	}
 	sources[grant.DeliveryOverlay] = copies
 	git.Copies = copies.baseKeys

@@ -37,7 +37,9 @@ type Overlay struct {
 	Budget   *deadline.Budget
 	Log      *slog.Logger
 	Store    store.NodeStore
-	Sources  ByDelivery
+	// StoreGeneration is the setting store.generation.
+	StoreGeneration int64
+	Sources         ByDelivery
 	// Git is the only one of the Sources that keeps bases on the node for their copies.
 	Git *Materialize
 
@@ -93,7 +95,7 @@ func (d *Overlay) Load() ([]plan.Ref, error) {
 		trees.Adopt()
 	}
 	d.workspaces = workspace.NewManager(workspace.Config{
-		Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store), SaveBase: d.bases.Save, Log: d.Log, MaxPause: copies.MaxPause(),
+		Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store, d.StoreGeneration), SaveBase: d.bases.Save, Log: d.Log, MaxPause: copies.MaxPause(),
 	})
 	return copies.Pods(), nil
 }

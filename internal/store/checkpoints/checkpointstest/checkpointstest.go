@@ -56,30 +56,42 @@ type tree struct {
 	base         grant.Base
 }
 
+// Write returns the function with which checkpoints.Writer.Save stores these files on an empty base.
+func Write(ctx context.Context, files map[string]string) func(pack.Sink, pack.Digest) (records.Checkpoint, error) {
+	return func(to pack.Sink, _ pack.Digest) (records.Checkpoint, error) {
+		result, err := writeTree(ctx, to, tree{upper: files, base: grant.Base{Kind: grant.KindEmpty}})
+		return records.Checkpoint{Root: result.Root, DiskBytes: result.Header.DiskBytes}, err
+	}
+}
+
 // saveTree stores all chunks of a tree in new packs, on top of head.
 func saveTree(ctx context.Context, series records.Series, head records.Record, t tree) (layer.Result, []pack.Pack, error) {
-	dir, err := os.MkdirTemp("", "checkpoint")
-	if err != nil {
-		return layer.Result{}, nil, err
-	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	upper, err := writeFiles(filepath.Join(dir, "upper"), t.upper)
-	if err != nil {
-		return layer.Result{}, nil, err
-	}
-	defer upper.Close()
-	lower, err := writeFiles(filepath.Join(dir, "lower"), t.lower)
-	if err != nil {
-		return layer.Result{}, nil, err
-	}
-	defer lower.Close()
 	w := pack.NewWriter(series.Packs(), pack.WriterOptions{NewName: head.NewPackName, MaxBytes: pack.NoLimit})
-	result, err := upperdir.Save(ctx, w, upperdir.Stack{Upper: upper, Base: lower}, upperdir.SaveOptions{Header: layer.Header{Base: t.base}})
+	result, err := writeTree(ctx, w, t)
 	if err != nil {
 		return layer.Result{}, nil, err
 	}
 	packs, err := w.Finish(ctx)
 	return result, packs, err
+}
+
+func writeTree(ctx context.Context, to pack.Sink, t tree) (layer.Result, error) {
+	dir, err := os.MkdirTemp("", "checkpoint")
+	if err != nil {
+		return layer.Result{}, err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	upper, err := writeFiles(filepath.Join(dir, "upper"), t.upper)
+	if err != nil {
+		return layer.Result{}, err
+	}
+	defer upper.Close()
+	lower, err := writeFiles(filepath.Join(dir, "lower"), t.lower)
+	if err != nil {
+		return layer.Result{}, err
+	}
+	defer lower.Close()
+	return upperdir.Save(ctx, to, upperdir.Stack{Upper: upper, Base: lower}, upperdir.SaveOptions{Header: layer.Header{Base: t.base}})
 }
 
 // writeFiles creates a directory with these files, and opens it.

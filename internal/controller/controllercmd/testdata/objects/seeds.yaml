@@ -148,6 +148,8 @@ status:
   savedAt: "2026-01-01T00:00:00Z"
   record: 1
   lostRecord: record-1
+  podUID: a
+  store: {name: a, generation: 1}
   omitted: a
   podName: POD
   nodeName: a

@@ -27,6 +27,8 @@ var (
 	ErrDeleted = errors.New("the workspace has been deleted")
 	// ErrOtherObject means that the ID in a grant is that of an object with another kind, name or namespace.
 	ErrOtherObject = errors.New("the directory belongs to another object")
+	// ErrOtherGeneration means that the workspace controller has yet to decide who holds the lock in a replaced store.
+	ErrOtherGeneration = errors.New("the record is of another store generation")
 )
 
 // Writer identifies one copy of a workspace to the store.
@@ -56,20 +58,21 @@ type Layers interface {
 
 // Store keeps the records and checkpoints of workspaces. It is safe for concurrent use.
 //
-// Every method that reads or commits a record can return fs.ErrNotExist if the workspace has none, ErrOtherObject, and
-// the errors of package records. Of those, only ErrPurged proves that the workspace's data is no longer wanted: a node
-// that finds no record may have another volume, or an old backup. A commit that returns an error may have succeeded all
-// the same, or may do so at any time until the next one.
+// Every method that reads or commits a record can return fs.ErrNotExist if the workspace has none, ErrOtherObject,
+// ErrOtherGeneration, and the errors of package records. Of those, only ErrPurged proves that the workspace's data is no
+// longer wanted: a node that finds no record may have another volume, or an old backup. A commit that returns an error
+// may have succeeded all the same, or may do so at any time until the next one.
 type Store struct {
-	dirs store.NodeStore
+	dirs       store.NodeStore
+	generation int64
 	// memorySlots limits the large directory listings of saves, and the large merges of promotions, for all of the node's
 	// workspaces. Only a promotion waits for a slot.
 	memorySlots *semaphore.Weighted
 }
 
-// New returns a Store for the workspaces in dirs.
-func New(dirs store.NodeStore) *Store {
-	return &Store{dirs: dirs, memorySlots: semaphore.NewWeighted(1)}
+// New returns a Store for the workspaces in dirs. generation is the setting store.generation.
+func New(dirs store.NodeStore, generation int64) *Store {
+	return &Store{dirs: dirs, generation: generation, memorySlots: semaphore.NewWeighted(1)}
 }
 
 // series returns the workspace's own records.
@@ -84,21 +87,25 @@ func (s *Store) lockHolder(w Writer) checkpoints.Writer {
 	return checkpoints.Writer{Series: s.series(w), ID: w.ID, Size: w.Size, MergeSlots: s.memorySlots}
 }
 
-// readHead returns the workspace's newest record, unless that is a tombstone or belongs to another object.
+// readHead returns the workspace's newest record, unless that is a tombstone or belongs to another object or
+// generation.
 func (s *Store) readHead(ctx context.Context, w Writer) (records.Record, error) {
 	newest, err := s.series(w).Head(ctx)
 	if err != nil {
 		return records.Record{}, err
 	}
-	return newest, checkIdentity(newest, w)
+	return newest, s.checkIdentity(newest, w)
 }
 
-func checkIdentity(r records.Record, w Writer) error {
+func (s *Store) checkIdentity(r records.Record, w Writer) error {
 	if r.Purged {
 		return records.ErrPurged
 	}
 	if !store.BelongsTo(r, w.Pod, records.KindWorkspace, w.Workspace.Name) {
 		return ErrOtherObject
+	}
+	if r.Generation != s.generation {
+		return ErrOtherGeneration
 	}
 	return nil
 }
@@ -140,6 +147,9 @@ func (s *Store) Release(ctx context.Context, w Writer) error {
 	series := s.series(w)
 	wasNeverSuperseded := false
 	_, err := series.Update(ctx, func(r *records.Record) error {
+		if r.Generation != s.generation { // the writer may be about to get its lock back
+			return ErrOtherGeneration
+		}
 		wasNeverSuperseded = r.Writer.ID == w.ID
 		// The record of a takeover fences the old writer already, so its release leaves the workspace as it is.
 		if indexOfTakeover(*r, w.ID) >= 0 {
