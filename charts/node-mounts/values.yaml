@@ -314,6 +314,9 @@ controller:
   # How often all stored data of each Workspace and MountSnapshot is read, to find damage while a backup still has that data. In hours or minutes.
   # @schema {pattern: '^[1-9][0-9]{0,5}[hm]$'}
   checkInterval: 168h
+  # How long unsaved workspaces may keep cluster-autoscaler and Karpenter from removing their node, in hours or minutes. `0h` turns that off, and removes the right to annotate Nodes.
+  # @schema {pattern: '^(0h|[1-9][0-9]{0,5}[hm])$'}
+  maxNodeProtection: 24h
   # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
   defaultPolicy: true
   # Groups that may read all MountPolicies, which `node-mounts can-i` requires.

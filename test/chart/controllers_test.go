@@ -20,6 +20,7 @@ func stolenTokens(t *testing.T, j *judge) {
 	t.Run("Pods", func(t *testing.T) { controllersPods(t, j) })
 	t.Run("Secrets", func(t *testing.T) { controllersSecrets(t, j) })
 	t.Run("Leases", func(t *testing.T) { workspaceControllersLeases(t, j) })
+	t.Run("Nodes", func(t *testing.T) { workspaceControllersNodes(t, j) })
 	for name, refusal := range map[string]string{"default": "", "researchers": "only the MountPolicy default"} {
 		verdict(t, postAs(t.Context(), j.withOwnRights(t, controllerAccount()), mountsAPI+"/mountpolicies", fields{
 			"apiVersion": mountsGroup + "/v1alpha1", "kind": "MountPolicy", "metadata": fields{"name": name}, "spec": fields{"namespaceSelector": fields{}},

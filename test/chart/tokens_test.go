@@ -20,10 +20,11 @@ func TestNoTokenHasARightThatAdmissionDoesNotConfine(t *testing.T) {
 		"pods/exec": "get create", "pods/attach": "get create", "pods/portforward": "get create", "nodes/proxy": "get create",
 		"pods/ephemeralcontainers": write, "pods/eviction": write, "pods/status": write, "mountbindings": write,
 		"mountpolicies": "update patch delete deletecollection use delegate",
+		"nodes":         "create update delete deletecollection", "nodes/status": write,
 	}
 	byAccount := map[string]map[string]string{
-		fullname:                 {"pods": "create delete deletecollection", "secrets": write + " list watch", "leases": write, "workspaces": write},
-		fullname + "-controller": {"workspaces": "update deletecollection", "mountsnapshots": write},
+		fullname:                 {"pods": "create delete deletecollection", "secrets": write + " list watch", "leases": write, "workspaces": write, "nodes": write},
+		fullname + "-controller": {"workspaces": "update deletecollection", "mountsnapshots": write, "nodes": write},
 		fullname + "-workspaces": {
 			"pods": "create delete deletecollection", "secrets": write + " get list watch", "mountpolicies": "create",
 			"workspaces": "create deletecollection", "leases": "patch delete deletecollection",

@@ -48,6 +48,7 @@ func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 		account + "-workspaces: create leases.coordination.k8s.io in " + namespace,
 		account + "-workspaces: create subjectaccessreviews.authorization.k8s.io in all namespaces",
 		account + "-workspaces: create,patch events in " + runtimes,
+		account + "-workspaces: create,patch events in default",
 		account + "-workspaces: delete workspaces.mounts.datalayer.io in " + runtimes,
 		account + "-workspaces: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io workspaces.mounts.datalayer.io] in all namespaces",
 		account + "-workspaces: get mountpolicies.mounts.datalayer.io in all namespaces",
@@ -61,6 +62,7 @@ func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 		account + "-workspaces: list,watch mountbindings.mounts.datalayer.io in " + runtimes,
 		account + "-workspaces: list,watch pods in " + namespace,
 		account + "-workspaces: patch mountsnapshots.mounts.datalayer.io in all namespaces",
+		account + "-workspaces: patch nodes in all namespaces",
 		account + "-workspaces: update mountsnapshots/status,workspaces/status,mountexports/status.mounts.datalayer.io in all namespaces",
 	}
 	if got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool { return !strings.Contains(right, "workspaces") }); !slices.Equal(got, want) {

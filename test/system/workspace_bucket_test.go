@@ -49,13 +49,17 @@ func workspaceInABucket(t *testing.T, c *cluster, api client.Client) {
 	// The final save outlasts an outage, and a proxy that is killed during it.
 	w.front.SetFaults(storetest.Always(storetest.Unavailable))
 	w.write("w/last")
+	w.awaitProtection(true, "NodeMountProtected") // before a drain, which the annotations would not stop
 	must(t, api.Delete(t.Context(), w.binding))
 	w.awaitSaved(metav1.ConditionFalse, "the store's bucket")
+	w.patch(w.node, fmt.Sprintf(`{"metadata": {"annotations": {%q: null}}}`, doNotDisrupt)) // as another release would
+	w.awaitProtection(true, "NodeMountProtected")
 	w.proxy.Kill()
 	w.expectNoCredentialInLog()
 	w.front.SetFaults(storetest.NoFaults)
 	w.startProxy()
 	w.awaitStatus("the release", func(s v1alpha1.WorkspaceStatus) bool { return s.Writer == "" })
+	w.awaitProtection(false, "NodeMountProtectionEnded")
 
 	// The node forgets its image of the workspace, so the files can only come from the bucket.
 	w.n.agent.Kill()

@@ -47,6 +47,7 @@ func TestTheStatusOfAWorkspace(t *testing.T) {
 	must(t, api.Create(t.Context(), policy.Default()))
 	all := []string{"*"}
 	c.server.User(t, "controller", rbacv1.PolicyRule{APIGroups: all, Resources: all, Verbs: all})
+	c.createWorkspaceAccount(t, api)
 
 	for name, story := range map[string]func(*workspaceWorld){
 		"saves are reported, and idle ones cause no request": idleWorkspaces,
@@ -127,6 +128,7 @@ func newNodeWithPod(t *testing.T, c *cluster, api client.Client) *workspaceWorld
 func (w *workspaceWorld) startControllers(c *cluster, storeFlag string) {
 	kubeconfig := w.requests.kubeconfig(w.t, c.server.Kubeconfig(w.t, "controller"))
 	w.startController(kubeconfig, "--workspaces")
+	kubeconfig = w.requests.kubeconfig(w.t, c.server.Kubeconfig(w.t, workspaceAccount))
 	w.startController(kubeconfig, "workspaces", storeFlag, "--release-namespace="+w.n.namespace, "--agent-selector=app=agent")
 }
 

@@ -73,6 +73,7 @@ spec:
             - --git-checkout-size={{ .Values.kinds.git.checkoutSize }}
             - --retention={{ .Values.controller.retention }}
             - --check-interval={{ .Values.controller.checkInterval }}
+            - --max-node-protection={{ .Values.controller.maxNodeProtection }}
             - --events={{ .Values.events }}
             - --exports-service={{ .Release.Namespace }}/{{ $name }}
             - --release-namespace={{ .Release.Namespace }}

@@ -37,6 +37,7 @@ type workspaceFlags struct {
 	storeGeneration                         int64
 	stored, gitCheckoutSize                 resource.QuantityValue
 	retention, checkInterval                time.Duration
+	maxNodeProtection                       time.Duration
 	server                                  exports.Server
 }
 
@@ -67,6 +68,9 @@ and then purged. Several instances need --leader-elect.`,
 			if f.retention < 0 {
 				return cmdline.FlagError(cmd, errors.New("--retention must not be negative"))
 			}
+			if f.maxNodeProtection < 0 {
+				return cmdline.FlagError(cmd, errors.New("--max-node-protection must not be negative"))
+			}
 			if f.checkInterval < time.Minute {
 				return cmdline.FlagError(cmd, errors.New("--check-interval must be at least 1m"))
 			}
@@ -88,6 +92,7 @@ and then purged. Several instances need --leader-elect.`,
 	cmd.Flags().Var(&f.gitCheckoutSize, "git-checkout-size", "`size` that a workspace is charged for its Git base until that is stored")
 	cmd.Flags().DurationVar(&f.retention, "retention", 7*24*time.Hour, "how long the data of a deleted Workspace or MountSnapshot is kept")
 	cmd.Flags().DurationVar(&f.checkInterval, "check-interval", 7*24*time.Hour, "time between two checks of all stored data of a Workspace or MountSnapshot")
+	cmd.Flags().DurationVar(&f.maxNodeProtection, "max-node-protection", 24*time.Hour, "how long unsaved workspaces may keep autoscalers from removing their node; 0: annotate no Node")
 	cmd.Flags().StringVar(&f.server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
 	cmd.Flags().StringVar(&f.server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port \"exports\" leads to --exports-listen; empty: serve none")
 	cmd.Flags().StringVar(&f.agentSelector, "agent-selector", "", "label `selector` of the agents' Pods in --release-namespace; empty: assume that every ready Node has a working agent")
@@ -129,6 +134,7 @@ func (s settings) runWorkspaces(ctx context.Context, restConfig *rest.Config, f 
 		orphans.SetupWithManager(m),
 		workspaces.SetupWithManager(m, c, workspaces.Config{
 			Retention: orphans, AddInformer: objects.Add, AgentNamespace: s.releaseNamespace, AgentSelector: agents, Metrics: metrics.Registry,
+			MaxNodeProtection: f.maxNodeProtection,
 		}),
 		(&snapshots.Reconciler{Catalog: c, Retention: orphans}).SetupWithManager(m),
 		(&checks.Reconciler{Catalog: c, Kind: records.KindWorkspace, Interval: f.checkInterval}).SetupWithManager(m),

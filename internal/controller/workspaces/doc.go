@@ -27,5 +27,7 @@
 // Rewinds and drops of history are requests in the store (docs/adr/0061). The writer's agent carries them out, or a
 // worker of the controller if no node holds the lock (history_worker.go).
 //
+// A second reconciler protects the Nodes of unsaved workspaces from autoscalers (protection.go).
+//
 // The tests of this package also cover the packages catalog, retention, snapshots and checks, on one API server.
 package workspaces

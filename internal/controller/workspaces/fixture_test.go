@@ -48,7 +48,7 @@ func TestController(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, client.WithWatch){
 		"forks": testForks, "generations": testGenerations,
 		"workspaces": testWorkspaces, "history": testHistory, "expiry": testIdleWorkspaces, "retention": testRetention,
-		"snapshots": testSnapshots, "requests": testRequests,
+		"snapshots": testSnapshots, "requests": testRequests, "protection": testProtection,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, api) })
 	}

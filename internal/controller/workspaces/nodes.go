@@ -7,10 +7,12 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
@@ -50,14 +52,19 @@ func describeAgent(pod *corev1.Pod) agentFacts {
 	return agentFacts{uid: pod.UID, ready: pod.DeletionTimestamp == nil && slices.ContainsFunc(pod.Status.Conditions, isReady)}
 }
 
-// nodeResource caches of each Node only what describeNode reads.
-func nodeResource() informers.Resource {
+// nodeResource caches of each Node only what describeNode and the protector read.
+func nodeResource(names grant.Names) informers.Resource {
 	strip := func(o any) (any, error) {
 		node, isNode := o.(*corev1.Node)
 		if !isNode {
 			return o, nil
 		}
 		stripped := &corev1.Node{ObjectMeta: catalog.MinimalMetadata(node)}
+		for _, key := range []string{protectionKey(names), scaleDownDisabled, doNotDisrupt} {
+			if value, exists := node.Annotations[key]; exists {
+				metav1.SetMetaDataAnnotation(&stripped.ObjectMeta, key, value)
+			}
+		}
 		stripped.Spec.Taints = node.Spec.Taints
 		for _, c := range node.Status.Conditions {
 			if c.Type == corev1.NodeReady {

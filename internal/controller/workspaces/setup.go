@@ -35,6 +35,8 @@ type Config struct {
 	AgentNamespace string
 	AgentSelector  labels.Selector
 	Metrics        prometheus.Registerer
+	// MaxNodeProtection is how long unsaved workspaces may keep autoscalers from removing a node. With 0, no Node is written.
+	MaxNodeProtection time.Duration
 }
 
 // SetupWithManager registers the reconciler of Workspaces, its poller, its workers and its metrics.
@@ -43,9 +45,14 @@ func SetupWithManager(mgr ctrl.Manager, c *catalog.Catalog, cfg Config) (err err
 		Catalog: c, retention: cfg.Retention, poller: newPoller(c.Store.StorageFor(inquiry.Dir), c.Clock),
 		agents: agentPods{namespace: cfg.AgentNamespace, selector: cfg.AgentSelector, reader: c.Reader},
 	}
-	nodes, err := cfg.AddInformer(nodeResource())
+	nodes, err := cfg.AddInformer(nodeResource(c.Names))
 	if err != nil {
 		return err
+	}
+	if cfg.MaxNodeProtection > 0 {
+		if err := (&protector{Catalog: c, nodes: nodes, limit: cfg.MaxNodeProtection}).setUp(mgr); err != nil {
+			return err
+		}
 	}
 	if r.bindings, err = cfg.AddInformer(bindingResource()); err != nil {
 		return err

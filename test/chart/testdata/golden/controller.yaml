@@ -337,6 +337,24 @@ metadata:
   name: retaineddata.mounts.datalayer.io
 spec: {} # as in charts/node-mounts/files/mounts.datalayer.io_retaineddata.yaml
 ---
+# Source: node-mounts/templates/node-protection.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-workspaces-nodes
+rules:
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [patch]
+---
 # Source: node-mounts/templates/policy-roles.yaml
 # For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and a user's rights on their Pod.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -520,6 +538,28 @@ rules:
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
+---
+# Source: node-mounts/templates/node-protection.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-workspaces-nodes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: "datalayer-node-mounts-workspaces-nodes"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-workspaces"
+    namespace: "datalayer-system"
 ---
 # Source: node-mounts/templates/policy-roles.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -753,6 +793,26 @@ rules:
     resources: [services/proxy]
     resourceNames: ["https:datalayer-node-mounts-workspaces:exports"]
     verbs: [get]
+---
+# Source: node-mounts/templates/node-protection.yaml
+# Kubernetes keeps the Events of Nodes in this namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: "datalayer-node-mounts-workspaces-nodes"
+  namespace: default
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+rules:
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
 --- # Role datalayer-node-mounts: as in least.yaml
 --- # Role datalayer-node-mounts: as in least.yaml, except:
 #      helm.sh/chart: node-mounts-0.1.0
@@ -1053,6 +1113,29 @@ subjects:
   - apiGroup: rbac.authorization.k8s.io
     kind: Group
     name: "system:authenticated"
+---
+# Source: node-mounts/templates/node-protection.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: "datalayer-node-mounts-workspaces-nodes"
+  namespace: default
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-workspaces-nodes"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-workspaces"
+    namespace: "datalayer-system"
 --- # RoleBinding datalayer-node-mounts: as in least.yaml
 --- # RoleBinding datalayer-node-mounts: as in least.yaml, except:
 #      helm.sh/chart: node-mounts-0.1.0
@@ -1550,6 +1633,7 @@ spec:
             - --git-checkout-size=2Gi
             - --retention=168h
             - --check-interval=168h
+            - --max-node-protection=24h
             - --events=true
             - --exports-service=datalayer-system/datalayer-node-mounts-workspaces
             - --release-namespace=datalayer-system
@@ -2571,6 +2655,61 @@ spec:
         params.spec.holderIdentity != request.namespace + "/" + (oldObject == null ? request.name : oldObject.metadata.name)
       reason: Forbidden
       message: "node-mounts is revoking a mount of this Pod, which other writes were delaying: retry in a few seconds"
+---
+# Source: node-mounts/templates/node-protection.yaml
+# The workspace controller keeps autoscalers from removing a node with unsaved workspaces. RBAC cannot limit a patch to
+# the annotations that this takes.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: "datalayer-node-mounts-workspaces-nodes"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [nodes]
+  matchConditions:
+    - name: comes-from-the-workspace-controller
+      expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-workspaces"
+  variables:
+    - name: new
+      expression: object.metadata.?annotations.orValue({})
+    - name: old
+      expression: oldObject.metadata.?annotations.orValue({})
+    - name: autoscalers
+      expression: '["cluster-autoscaler.kubernetes.io/scale-down-disabled", "karpenter.sh/do-not-disrupt"]'
+    - name: record
+      expression: '"runtime-pools.datalayer.io/node-mount-gateway-protection"'
+    # The controller's own annotation lists the autoscalers' annotations that it has added.
+    - name: ownedBefore
+      expression: variables.autoscalers.filter(key, variables.old[?variables.record].orValue("").contains(key) && variables.old[?key].orValue("") == "true")
+    - name: ownedAfter
+      expression: variables.autoscalers.filter(key, variables.new[?variables.record].orValue("").contains(key))
+  validations:
+    - expression: >-
+        object.spec == oldObject.spec &&
+        ["labels", "finalizers", "ownerReferences", "generateName"].all(f, dyn(object).metadata[?f] == dyn(oldObject).metadata[?f]) &&
+        [variables.old, variables.new].all(annotations, annotations.all(key,
+        key == variables.record || key in variables.autoscalers || variables.old[?key] == variables.new[?key]))
+      reason: Forbidden
+      message: "the workspace controller of node-mounts may change only the annotations that protect a Node from autoscalers: if a webhook changes more, exempt the controller"
+    - expression: >-
+        variables.autoscalers.all(key, key in variables.ownedAfter ?
+        variables.new[?key].orValue("") == "true" && (key in variables.ownedBefore || !(key in variables.old)) :
+        variables.new[?key] == variables.old[?key] || (key in variables.ownedBefore && !(key in variables.new)))
+      reason: Forbidden
+      message: "the workspace controller of node-mounts may only add a missing annotation of an autoscaler, and remove one that it has added: this request needs another account"
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-agents: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-roles: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-one-release: as in least.yaml
@@ -2814,6 +2953,23 @@ spec:
       matchLabels:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
+---
+# Source: node-mounts/templates/node-protection.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-workspaces-nodes
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-workspaces-nodes
+  validationActions: ["Deny"]
 ---
 # NOTES.txt
 # Agents of node-mounts 0.1.0 serve the Pods of datalayer-runtimes, elsewhere from the claim shared-fs.

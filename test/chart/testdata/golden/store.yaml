@@ -103,6 +103,7 @@ spec:
 --- # CustomResourceDefinition mountpolicies.mounts.datalayer.io: as in controller.yaml
 --- # CustomResourceDefinition mountrestrictions.mounts.datalayer.io: as in controller.yaml
 --- # CustomResourceDefinition retaineddata.mounts.datalayer.io: as in controller.yaml
+--- # ClusterRole datalayer-node-mounts-workspaces-nodes: as in controller.yaml
 --- # ClusterRole node-mounts-user: as in controller.yaml, except:
 #    - apiGroups: [""]
 #      resources: [namespaces]
@@ -116,6 +117,7 @@ spec:
 --- # ClusterRole datalayer-node-mounts-policy-readers: as in controller.yaml
 --- # ClusterRole datalayer-node-mounts-controller-policies: as in controller.yaml
 --- # ClusterRole datalayer-node-mounts-workspaces-objects: as in controller.yaml
+--- # ClusterRoleBinding datalayer-node-mounts-workspaces-nodes: as in controller.yaml
 --- # ClusterRoleBinding datalayer-node-mounts-default-policy: as in controller.yaml
 --- # ClusterRoleBinding datalayer-node-mounts-policy-readers: as in controller.yaml
 --- # ClusterRoleBinding datalayer-node-mounts-controller-policies: as in controller.yaml
@@ -124,6 +126,7 @@ spec:
 --- # Role datalayer-node-mounts-controller-leader: as in controller.yaml
 --- # Role datalayer-node-mounts-controller-events: as in controller.yaml
 --- # Role datalayer-node-mounts-workspaces-exports: as in controller.yaml
+--- # Role datalayer-node-mounts-workspaces-nodes: as in controller.yaml
 --- # Role datalayer-node-mounts: as in least.yaml
 --- # Role datalayer-node-mounts-events: as in least.yaml
 --- # Role datalayer-node-mounts-workspaces: as in controller.yaml
@@ -134,6 +137,7 @@ spec:
 --- # RoleBinding datalayer-node-mounts-controller-leader: as in controller.yaml
 --- # RoleBinding datalayer-node-mounts-controller-events: as in controller.yaml
 --- # RoleBinding datalayer-node-mounts-workspaces-exports: as in controller.yaml
+--- # RoleBinding datalayer-node-mounts-workspaces-nodes: as in controller.yaml
 --- # RoleBinding datalayer-node-mounts: as in least.yaml
 --- # RoleBinding datalayer-node-mounts-events: as in least.yaml
 --- # RoleBinding datalayer-node-mounts-workspaces: as in controller.yaml
@@ -627,6 +631,7 @@ spec:
 #      resourceRules:
 #        # Each deletion or eviction can shorten the grace period by a second, which is a write too.
 #        - apiGroups: [""]
+--- # ValidatingAdmissionPolicy datalayer-node-mounts-workspaces-nodes: as in controller.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-agents: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-roles: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-one-release: as in least.yaml
@@ -648,6 +653,7 @@ spec:
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-retained: as in controller.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-sandboxes: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-freeze: as in controller.yaml
+--- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-workspaces-nodes: as in controller.yaml
 ---
 # NOTES.txt
 # Agents of node-mounts 0.1.0 serve the Pods of datalayer-runtimes.
