@@ -212,11 +212,13 @@ func (c caller) candidates(preferred string) ([]usablePolicy, error) {
 func (c caller) choose(policies []usablePolicy, labels map[string]string, m grant.Mount, stored any) (v1alpha1.Access, error) {
 	var reason string
 	var messages, allowed []string
+	workspace, _ := stored.(*v1alpha1.Workspace)
 	for _, p := range policies {
 		isAuthor := p.access.Author != nil && !c.hidden
 		vars := policy.Variables{User: p.access.UserName(), Namespace: c.namespace, Labels: labels, IsAuthor: isAuthor}
 		request, refusal := vars.Request(m)
 		request.StartFrom(p.access, stored)
+		request.SizeAdmitted = policy.PredatesLimit(p.MountPolicy, workspace)
 		if refusal == nil {
 			_, refusal = policy.Check(p.MountPolicy, vars, request)
 		}

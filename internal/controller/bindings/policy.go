@@ -106,6 +106,9 @@ func (s *shared) admit(pod *corev1.Pod, spec mountSpec, discards grant.Discards)
 		a.refusal = &grant.Refusal{Code: grant.CodeSecretRefused, Message: "the name of the Secret " + name + " is reserved for the controller: name another one"}
 		return a
 	}
+	if spec.Workspace != nil {
+		request.SizeAdmitted = s.isGrantedAlready(pod, spec, a) || policy.PredatesLimit(spec.permission.policy, a.workspace)
+	}
 	a.decision, a.refusal = s.check(pod, spec.permission, vars, request)
 	return a
 }

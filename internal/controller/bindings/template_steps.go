@@ -221,6 +221,14 @@ func (s *shared) checkUpdate(t template, w *v1alpha1.Workspace) error {
 	if !w.Prepared() { // its base is not known yet, so only the workspace controller can check it
 		return nil
 	}
+	// The size and the budget that w has already need no permission, because the policy may have been lowered since.
+	t.WorkspaceTemplate = t.DeepCopy()
+	if !isLarger(t.Size, w.Status.Size) {
+		t.Size = nil
+	}
+	if t.History.BudgetBytes() <= w.Status.HistoryBytes {
+		t.History.Budget = nil
+	}
 	return s.checkPolicy(t, w)
 }
 

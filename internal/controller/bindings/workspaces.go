@@ -76,6 +76,16 @@ func (s *shared) grantedWorkspace(pod *corev1.Pod, spec mountSpec) grant.Mount {
 	return grant.Mount{}
 }
 
+// isGrantedAlready reports whether the Pod's grant contains a workspace with this size, and with the options that select
+// a policy's rule. A lowered maxSize must not unmount it, under whichever policy and rule it was mounted.
+func (s *shared) isGrantedAlready(pod *corev1.Pod, spec mountSpec, a admission) bool {
+	granted, desired := s.grantedWorkspace(pod, spec), a.cleaned
+	sameWorkspace := granted.Workspace == desired.Workspace && granted.Size == desired.Size
+	sameSource := granted.Source == desired.Source+a.pin && originalOf(pod, granted) == desired.Secret
+	sameOptions := granted.AllowExec == desired.AllowExec && granted.Owner == desired.Owner
+	return sameWorkspace && sameSource && sameOptions
+}
+
 // asGranted returns m with the settings that the Pod's entry for the same workspace has. The agent changes those
 // settings without a remount.
 func asGranted(mounts []grant.Mount, m grant.Mount) grant.Mount {

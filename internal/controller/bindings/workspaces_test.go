@@ -70,8 +70,47 @@ func TestAWorkspaceIsGrantedToItsUserWhileThePolicyAllowsIt(t *testing.T) {
 		f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{WorkspaceNames: []string{"work"}}})
 		f.expectGrant(other, "app")
 	}
-	f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse("16Mi"))}})
-	f.expectRefused(pod, o, denied, "a size above 16Mi")
+	f.allow(emptyUpTo("16Mi"))
+	f.expectGrant(pod, "app")
+	f.allow(emptyUpTo("0"))
+	f.expectRefused(pod, o, denied, "as a writable copy")
+}
+
+func emptyUpTo(size string) v1alpha1.Rule {
+	return v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse(size))}}
+}
+
+func TestAWorkspaceDoesNotCarryItsSizeToAnotherPolicyRuleOrRepository(t *testing.T) {
+	for name, lower := range map[string]func(*fixture, *v1alpha1.Workspace){
+		"policy": func(f *fixture, w *v1alpha1.Workspace) {
+			w.Spec.Policy = "generous"
+			f.allow(emptyUpTo("16Mi"))
+		},
+		"rule": func(f *fixture, _ *v1alpha1.Workspace) {
+			withoutExec := emptyUpTo("1Gi")
+			withoutExec.AllowExec = new(false)
+			f.allow(emptyUpTo("16Mi"), withoutExec)
+		},
+		"repository": func(f *fixture, w *v1alpha1.Workspace) {
+			w.Spec.Git = &v1alpha1.GitSource{URL: "https://example.org/small", Commit: strings.Repeat("a", 40)}
+			f.allow(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: "**"}, CopyOnWrite: emptyUpTo("16Mi").CopyOnWrite})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			w := f.reportWorkspace()
+			mounted, first := f.bindWorkspace("mounted", "ada")
+			f.expectGrant(mounted, "app")
+			lower(f, w)
+			if isSameMount := w.Spec.Git == nil; isSameMount {
+				f.expectGrant(mounted, "app")
+			} else {
+				f.expectRefused(mounted, first, denied, "a size above 16Mi")
+			}
+			next, second := f.bindWorkspace("next", "ada")
+			f.expectRefused(next, second, denied, "a size above 16Mi")
+		})
+	}
 }
 
 func TestEditingAWorkspaceNeverRevokesIt(t *testing.T) {
@@ -143,7 +182,7 @@ func TestAMountedWorkspaceStaysUntilItsReplacementCanBeGranted(t *testing.T) {
 	// The policy still applies to the workspace that stays.
 	reportMounted(next)
 	expectWorkspace(next)
-	f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse("16Mi"))}})
+	f.allow(emptyUpTo("0"))
 	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceNotFound, "typo does not exist")
 }
 

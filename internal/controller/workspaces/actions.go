@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -171,7 +172,11 @@ func (r *reconciler) reserveGrowth(ctx context.Context, resized *v1alpha1.Worksp
 	if next.Object.HistoryBudget > budgetOf(head) {
 		raised = next.Object.HistoryBudget
 	}
-	decision, err := allowed.decide(resized, raised)
+	size := resized.Status.Size.Value()
+	if keepsSize := size <= head.Object.Size; keepsSize && policy.PredatesLimit(allowed.policy, resized) {
+		size = 0
+	}
+	decision, err := allowed.decide(resized, size, raised)
 	if err != nil {
 		return err
 	}

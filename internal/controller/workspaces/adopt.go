@@ -36,7 +36,11 @@ func (r *reconciler) adopt(ctx context.Context, w *v1alpha1.Workspace, dir catal
 			catalog.DescribeOrigin(dir.Head.Object.Origin), w.Name, w.Namespace)
 	}
 	setAdoptedContent(w, dir)
-	if _, err := allowed.decide(w, 0); err != nil {
+	var newSize int64 // under its own policy, the data keeps its size even if maxSize has been lowered
+	if dir.Owner().Policy != w.Spec.PolicyName() {
+		newSize = dir.Head.Object.Size
+	}
+	if _, err := allowed.decide(w, newSize, 0); err != nil {
 		return head, err
 	}
 	if head, err = r.retention.Adopt(ctx, w, dir, allowed.namespace); err != nil {

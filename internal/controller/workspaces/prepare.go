@@ -137,10 +137,10 @@ func (r *reconciler) authorize(ctx context.Context, w *v1alpha1.Workspace) (allo
 	return allowed, err
 }
 
-// decide returns the size and the history's budget that the policy allows for the base and the size in a workspace's status.
-// budget is in bytes, or 0 for the default.
-func (p permission) decide(w *v1alpha1.Workspace, budget int64) (policy.Decision, error) {
-	decision, refusal := policy.CheckCopy(p.policy, w.Spec.Access, w, w.Status.Size.Value(), budget)
+// decide returns the size and the history's budget that the policy allows for the base in a workspace's status.
+// size and budget are in bytes, or 0 for the default.
+func (p permission) decide(w *v1alpha1.Workspace, size, budget int64) (policy.Decision, error) {
+	decision, refusal := policy.CheckCopy(p.policy, w.Spec.Access, w, size, budget)
 	return decision, access.Refused(refusal)
 }
 
@@ -244,7 +244,7 @@ func (r *reconciler) create(ctx context.Context, w *v1alpha1.Workspace, dir cata
 func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Quantity, allowed permission) (records.Record, error) {
 	w.Status.StoreID, w.Status.ObjectUID = dir.ID, w.UID
 	w.Status.Size = cmp.Or(size, &resource.Quantity{})
-	decision, err := allowed.decide(w, w.Spec.History.BudgetBytes())
+	decision, err := allowed.decide(w, w.Status.Size.Value(), w.Spec.History.BudgetBytes())
 	if err != nil {
 		return records.Record{}, err
 	}

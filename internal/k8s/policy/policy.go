@@ -25,6 +25,8 @@ type Request struct {
 	grant.Mount
 	// SizeOmitted means that Size is only the default, which a rule's maxSize may lower.
 	SizeOmitted bool
+	// SizeAdmitted means that Size is that of an existing workspace, to which a lowered maxSize does not apply.
+	SizeAdmitted bool
 	// HistoryBudget is the one that a workspace asks for, in bytes, or 0.
 	HistoryBudget int64
 	// Role is the bucket role, or "".
@@ -110,7 +112,10 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 
 // decide lowers the defaults of a request to what its rule allows.
 func decide(rule v1alpha1.FlatRule, r Request) Decision {
-	decision := Decision{Size: min(r.Size, rule.MaxSize), HistoryBudget: r.HistoryBudget}
+	decision := Decision{Size: r.Size, HistoryBudget: r.HistoryBudget}
+	if r.SizeOmitted {
+		decision.Size = min(r.Size, rule.MaxSize)
+	}
 	if limit := maxHistoryBudget(rule); grant.HistoryBudget(decision.Size, r.HistoryBudget) > limit {
 		decision.HistoryBudget = limit
 	}
@@ -162,7 +167,7 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 		return "unless it is read-only", "readOnly: false"
 	case r.Mode == grant.CopyOnWrite && rule.MaxSize == 0:
 		return "as a writable copy", "a copyOnWrite.maxSize above 0"
-	case r.Size > rule.MaxSize && !r.SizeOmitted:
+	case r.Size > rule.MaxSize && !r.SizeOmitted && !r.SizeAdmitted:
 		return "with a size above " + grant.FormatSize(rule.MaxSize), "a larger copyOnWrite.maxSize"
 	case r.HistoryBudget > maxHistoryBudget(rule):
 		return "with a history budget above " + grant.FormatSize(maxHistoryBudget(rule)), "a larger copyOnWrite.maxHistoryBudget"

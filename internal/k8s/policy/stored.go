@@ -52,6 +52,21 @@ func CheckUse(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any) *grant.Ref
 	return refusal
 }
 
+// PredatesLimit reports whether p is the policy of the workspace w, which may be nil, and no longer allows its size. A
+// workspace cannot shrink, so its mounts then ignore maxSize. While one rule still allows that size, they do not: they
+// would combine the size of that rule with the options of another.
+func PredatesLimit(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace) bool {
+	if p == nil || w == nil || !w.Prepared() || p.Name != w.Spec.PolicyName() {
+		return false
+	}
+	// Until a node has fetched the base, the size may have been admitted for a repository that does not contain it.
+	if namesRepository := w.Spec.Git != nil || w.Spec.Image != nil; namesRepository && !w.Opened() {
+		return false
+	}
+	_, refusal := CheckCopy(p, w.Spec.Access, w, w.Status.Size.Value(), 0)
+	return refusal != nil && CheckUse(p, w.Spec.Access, w) == nil
+}
+
 // CheckCopy decides whether the policy allows a to make a copy of stored with a size and a history budget. Both are in
 // bytes, or 0 for the default.
 func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size, historyBudget int64) (Decision, *grant.Refusal) {
