@@ -146,6 +146,36 @@ func TestGitTakesTheFilesOfARestoredBaseForUnchanged(t *testing.T) {
 	gitAs(other, 2000, "app", "commit", "--allow-empty", "-m", "mine")
 }
 
+// An index that Git has written belongs to the workspace, and records the inodes and ctimes of the first node's base.
+func TestAfterAMoveGitStatusKeepsAResetFromRewritingTheBase(t *testing.T) {
+	t.Parallel()
+	first, second := newCopyNodes(t, &gitserver.HTTPS{})
+	app := workspaceOf(first.Node, copyOf(first.repository("app")))
+	origin := first.RunningPod("origin")
+	mustMount(origin, app)
+	first.copyIn(origin).run("echo old >prod; echo new >next; touch -d 2020-01-01 prod next; git add .; git commit -qm work")
+	suspend(origin)
+	moved := second.RunningPod("moved")
+	mustMount(moved, app)
+	git := second.copyIn(moved)
+	rewritesBase := func(script string) bool {
+		git.run(script)
+		found, _ := filepath.Glob(filepath.Join(second.Overlay.Root, "copies/*/disk/upper/README.md"))
+		return len(found) > 0
+	}
+	if rewritesBase("cp -p .git/index .git/moved; git status; git reset --hard") {
+		t.Error("the reset rewrites the base after git status")
+	}
+
+	// The settings that would make git status unnecessary hide a replaced file.
+	git.expect("mv next prod; git -c core.checkStat=minimal -c core.trustctime=false diff --name-only prod", "")
+	git.expect("git diff --name-only prod", "prod\n")
+
+	if !rewritesBase("mv .git/moved .git/index; git reset --hard") {
+		t.Error("the reset needs no git status: remove that limit from the pages")
+	}
+}
+
 func TestTheFirstMountOfAWorkspaceAsksTheHostAlthoughTheNodeHasTheCommit(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
