@@ -263,6 +263,9 @@ agent:
   # Port of `/healthz`, `/readyz`, `/metrics` and `/gateway`.
   # @schema port
   healthPort: 9808
+  # Seconds for which a stopping agent saves its workspaces. Its Pod's grace period is 10 seconds longer.
+  # @schema {minimum: 1, maximum: 3600}
+  graceSeconds: 25
   # Log level: `debug`, `info`, `warn` or `error`.
   # @schema logLevel
   logLevel: info
@@ -279,7 +282,7 @@ agent:
   # Number or percentage of nodes that may be without an agent during an update, including those that are down. Empty means `10%` if the release has over ten agents, and `51%` otherwise or when rendering without a cluster.
   # @schema {type: [integer, string], minimum: 1, maximum: 100000, pattern: '^([1-9][0-9]?|100)%$'}
   maxUnavailable: ""
-  # Priority class. Without one, a full node may evict the agent that all its sandboxes depend on.
+  # Priority class. Without one, a full node may evict the agent that all its sandboxes depend on, and a node that shuts down stops it before their final saves.
   # @schema optionalName
   priorityClassName: system-node-critical
   # Node selector.

@@ -21,6 +21,9 @@ type Pod struct {
 	// the API server's clock, which may differ from the node's.
 	Terminating bool
 	GracePeriod time.Duration
+	// Disrupted is true if the Pod has the condition DisruptionTarget. In a graceful node shutdown or an eviction by
+	// kubelet, it gets no deletion timestamp.
+	Disrupted bool
 	// Grant and Ready are the values of the grant and ready annotations, or nil if absent.
 	Grant, Ready *string
 	// SaveRequests and WorkspaceReports are the values of those annotations, or nil if absent.

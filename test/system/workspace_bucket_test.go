@@ -84,6 +84,10 @@ func workspaceInABucket(t *testing.T, c *cluster, api client.Client) {
 	if keys := w.minio.Keys(t, dir); !slices.ContainsFunc(keys, isRecord) {
 		t.Errorf("%s has %q", dir, keys)
 	}
+
+	ownPolicy := w.createPolicy()
+	spotNodeIsReclaimed(w)
+	policyIsLowered(w, ownPolicy)
 }
 
 func newBucketWorld(t *testing.T, c *cluster, api client.Client) *bucketWorld {
@@ -108,12 +112,12 @@ func (w *bucketWorld) startProxy() {
 	w.proxy = agenttest.StartProcess(w.t, cmd, testTimeout)
 }
 
-func (w *bucketWorld) startAgentOnBucket() {
+func (w *bucketWorld) startAgentOnBucket(config ...agenttest.Configure) {
 	inBucket := func(c *agentconfig.Config) {
 		c.SharedVolume.ClaimName = ""
 		c.Store.URL = w.front.URL("prefix")
 	}
-	w.startAgent(agentOptions{podUID: string(w.agentPod.UID), config: []agenttest.Configure{inBucket}, flags: []string{"--store-socket=" + w.socket}})
+	w.startAgent(agentOptions{podUID: string(w.agentPod.UID), config: append(config, inBucket), flags: []string{"--store-socket=" + w.socket}})
 }
 
 func (w *bucketWorld) expectNoCredentialInLog() {

@@ -100,7 +100,7 @@ them off, because its nodes share the disk of a workstation. Unlike 0, 1 keeps t
   "sharedVolume" (dict "claimName" $v.sharedVolume.claimName "extra" (include "node-mounts.extraClaims" . | fromJson) "mountPath" (clean $v.sharedVolume.mountPath))
   "store" (set (pick $v.store "url" "sameAs") "secret" (include "node-mounts.storeSecret" .))
   "pods" (set (deepCopy $v.pods) "mountPath" (clean $v.pods.mountPath))
-  "agent" (merge (pick $v.agent "maxMountsPerPod" "maxMountsPerNode" "evictionThreshold" "healthPort" "logLevel") $directories)
+  "agent" (merge (pick $v.agent "maxMountsPerPod" "maxMountsPerNode" "evictionThreshold" "healthPort" "graceSeconds" "logLevel") $directories)
   "nodeMountGateway" (pick $v.nodeMountGateway "enabled") "driver" (pick $v.driver "gatewayOnly")
   "supervisor" (include "node-mounts.supervisor" .)
 ) -}}

@@ -47,6 +47,7 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
+      terminationGracePeriodSeconds: {{ add .Values.agent.graceSeconds 10 }}
       {{- if .Values.store.url }}
       initContainers:
         {{- include "node-mounts.storeProxy" . | nindent 8 }}

@@ -150,6 +150,7 @@ type Agent struct {
 	MaxMountsPerNode  int    `json:"maxMountsPerNode"`
 	EvictionThreshold int    `json:"evictionThreshold"`
 	HealthPort        int    `json:"healthPort"` // 0 disables the endpoints
+	GraceSeconds      int    `json:"graceSeconds"`
 	LogLevel          string `json:"logLevel"`
 }
 
@@ -188,7 +189,7 @@ func Default() Config {
 		},
 		Agent: Agent{
 			Root: nodeview.DefaultRoot, KubeletDir: "/var/lib/kubelet", MaxMountsPerPod: 32, MaxMountsPerNode: 512,
-			EvictionThreshold: 15, HealthPort: 9808, LogLevel: "info",
+			EvictionThreshold: 15, HealthPort: 9808, GraceSeconds: 25, LogLevel: "info",
 		},
 	}
 }

@@ -52,6 +52,7 @@ func (c Config) Validate() error {
 		// The kernel allows 100,000 mounts per namespace (fs.mount-max), and each grant appears several times.
 		between("agent.maxMountsPerNode", agent.MaxMountsPerNode, 1, 20_000),
 		between("agent.evictionThreshold", agent.EvictionThreshold, 0, 70),
+		between("agent.graceSeconds", agent.GraceSeconds, 1, 3600),
 		between("agent.healthPort", agent.HealthPort, 0, 65535),
 		// Below a second, writes to a merely busy server would fail. The maximum is the kernel's.
 		between("kinds.nfs.timeout", c.Kinds.NFS.Timeout.Duration, time.Second, 10*time.Minute),

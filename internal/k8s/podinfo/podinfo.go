@@ -28,6 +28,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		Node:            p.Spec.NodeName,
 		Pooled:          p.Labels[names.Label] == "true",
 		Finished:        IsFinished(p),
+		Disrupted:       slices.ContainsFunc(p.Status.Conditions, isDisruption),
 		Grant:           Annotation(p, names.Mounts),
 		Ready:           Annotation(p, names.Ready),
 		Discards:        Annotation(p, names.Discards),

@@ -16,6 +16,10 @@ func IsFinished(p *corev1.Pod) bool {
 // IsTerminating reports whether a Pod is being deleted or has finished. The agent adds no mounts to it.
 func IsTerminating(p *corev1.Pod) bool { return p.DeletionTimestamp != nil || IsFinished(p) }
 
+func isDisruption(c corev1.PodCondition) bool {
+	return c.Type == corev1.DisruptionTarget && c.Status == corev1.ConditionTrue
+}
+
 // RunningContainers returns the IDs of the Pod's running containers for grant.Status.Containers, or
 // only grant.NoContainer if none is running.
 func RunningContainers(st corev1.PodStatus) []string {
@@ -56,7 +60,7 @@ func StripStatus(st corev1.PodStatus) corev1.PodStatus {
 		EphemeralContainerStatuses: stripStatuses(st.EphemeralContainerStatuses),
 	}
 	for _, c := range st.Conditions {
-		if c.Type == corev1.PodReady || c.Type == corev1.ContainersReady {
+		if c.Type == corev1.PodReady || c.Type == corev1.ContainersReady || isDisruption(c) {
 			out.Conditions = append(out.Conditions, corev1.PodCondition{Type: c.Type, Status: c.Status, Reason: c.Reason})
 		}
 	}

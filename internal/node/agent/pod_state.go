@@ -26,6 +26,7 @@ type podState struct {
 	held        heldState
 	request     requestState
 	termination terminationState
+	endNotices  endNotices // as of the last reconcile
 	journal     journalState
 
 	// treeStuck is true if the Pod has no processes left but its publication cannot be unmounted.

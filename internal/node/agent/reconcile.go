@@ -86,6 +86,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	} else {
 		requeueAfter, err = r.reconcileMissing(ctx)
 	}
+	r.saveOnNotice()
 	if errors.Is(err, ErrConflict) {
 		return conflictBackoff, nil
 	}

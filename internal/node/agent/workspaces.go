@@ -24,6 +24,29 @@ func (r *reconciler) workspaces() []delivery.Copy {
 
 func (r *reconciler) hasWorkspaces() bool { return len(r.workspaces()) > 0 }
 
+// endNotices are the signs that a Pod is about to end.
+type endNotices struct{ terminating, disrupted bool }
+
+// saveOnNotice saves the Pod's workspaces at each new sign of its end. The final save must wait for the Pod's processes
+// to exit, and a spot node may be gone by then.
+func (r *reconciler) saveOnNotice() {
+	notices := endNotices{terminating: r.pod.Terminating, disrupted: r.pod.Disrupted}
+	isEnding := notices.terminating || notices.disrupted
+	if isEnding && notices != r.state.endNotices && r.hasWorkspaces() {
+		r.workspaceManager.SaveSoon(r.pod.UID)
+	}
+	r.state.endNotices = notices
+}
+
+// SaveWorkspaces saves all workspaces of the node and completes the final saves, or returns when ctx is canceled. It
+// must follow Start.
+func (a *Agent) SaveWorkspaces(ctx context.Context) {
+	if a.workspaceManager != nil {
+		a.cfg.Log.Info("saving the workspaces before stopping")
+		a.workspaceManager.SaveAll(ctx)
+	}
+}
+
 // reportsOnStorage reports whether the Pod's annotations mention a copy. The agent must then reconcile the
 // Pod even if it has nothing of it, because the annotations are outdated: a final save can end during a reconcile or
 // just before a restart, and a node can lose its disk.

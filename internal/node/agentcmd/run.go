@@ -60,16 +60,22 @@ type node struct {
 	viewMu     sync.Mutex  // serializes calls to view; guards no data
 }
 
-// run assembles the agent and runs it until ctx is canceled, which is not an error. It leaves all
-// mounts in place for the next agent to adopt.
-func run(ctx context.Context, version string, s settings, log *slog.Logger, hooks ...ConfigHook) error {
+// run assembles the agent and runs it until signaled is canceled, which is not an error. It then saves
+// the workspaces, and leaves all mounts in place for the next agent to adopt.
+func run(signaled context.Context, version string, s settings, log *slog.Logger, hooks ...ConfigHook) error {
 	kube.RouteLogs(log)
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
+	ctx, stop := context.WithCancel(context.WithoutCancel(signaled))
+	defer stop()
 	group, ctx := errgroup.WithContext(ctx)
 	n, err := assemble(ctx, version, s, recorder, log, hooks)
 	if err != nil {
 		return err
 	}
+	context.AfterFunc(signaled, func() {
+		n.saveBeforeStop(ctx)
+		stop()
+	})
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err
 	}
@@ -82,6 +88,17 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	}
 	<-ctx.Done() // The group is empty if there is neither a CSI driver nor a health port.
 	return group.Wait()
+}
+
+// saveBeforeStop saves the workspaces within the grace period, because the agent cannot distinguish a rollout from the
+// end of its node. The agent works as usual meanwhile, so a Pod that ends still gets its final save.
+func (n *node) saveBeforeStop(ctx context.Context) {
+	if !n.started.Load() || ctx.Err() != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(n.settings.Agent.GraceSeconds)*time.Second)
+	defer cancel()
+	n.gateway.SaveWorkspaces(ctx)
 }
 
 // assemble inspects the node and creates the agent's dependencies. It mounts and watches nothing yet.

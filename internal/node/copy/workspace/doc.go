@@ -21,6 +21,7 @@
 //	Opening      read the store; fetch the base; write the copy's record; commit the lock        open.go
 //	Restoring    restore the checkpoint, or reuse a kept image; create the marker "unsaved"      open.go
 //	Open         the Pod writes; commit a checkpoint at each interval, and on request            save.go
+//	             commit one at once when the Pod is about to end, or the agent stops             urgent.go
 //	             prune the store while no requested or final save waits                          prune.go
 //	             carry out a pending drop of history in the same way                             requests.go
 //	Unmounting   the agent unmounts; make the copy read-only; commit a checkpoint; verify        rewind.go

@@ -23,10 +23,10 @@ func (w *workspace) admitPrune(interrupt context.CancelFunc) bool {
 	w.manager.mu.Lock()
 	defer w.manager.mu.Unlock()
 	w.interruptPrune = interrupt
-	return w.state.servesPod() && w.requests == 0
+	return w.state.servesPod() && w.requests == 0 && len(w.urgentSaves) == 0
 }
 
-// pruneIfIdle prunes the store after an open or a commit. A requested or final save interrupts it. A failure is only
+// pruneIfIdle prunes the store after an open or a commit. Any save but a periodic one interrupts it. A failure is only
 // logged, and is not retried before the next commit: nothing is lost by it, and it may have filled the volume. It
 // requires the workspace's turn.
 func (w *workspace) pruneIfIdle(ctx context.Context) {

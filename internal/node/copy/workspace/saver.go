@@ -27,7 +27,8 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 	untilSave := func() time.Duration {
 		return max(lastSave.Add(w.currentInterval()).Sub(clock.Now()), w.untilNextPause())
 	}
-	var backoff time.Duration // 0 unless the last step has failed
+	var backoff time.Duration  // 0 unless the last step has failed
+	var urgent []chan struct{} // the requests that the next successful save fulfills
 	for {
 		retrying := backoff > 0
 		if retrying {
@@ -35,13 +36,26 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		} else {
 			w.sleep(ctx, min(w.untilCheck(), untilSave()))
 		}
-		if ctx.Err() != nil || w.currentState() == Released {
+		if ctx.Err() != nil {
+			return
+		}
+		if w.currentState() == Released {
+			closeAll(append(urgent, w.takeUrgentSaves()...))
 			return
 		}
 		due := untilSave() <= 0
+		if requests := w.takeUrgentSaves(); len(requests) > 0 {
+			urgent = append(urgent, requests...)
+			due = true
+			backoff = 0
+			lastSave = time.Time{} // the save stays due until it has succeeded
+		}
 		task := followStore
 		mayRetry := retrying && w.untilNextPause() == 0
-		if due || mayRetry {
+		switch {
+		case due && len(urgent) > 0:
+			task = saveUrgently
+		case due, mayRetry:
 			task = savePeriodically
 		}
 		err := panics.CatchAndLog(w.manager.cfg.Log, func() error { return w.step(ctx, task) })
@@ -52,6 +66,8 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		backoff = 0
 		if due {
 			lastSave = clock.Now()
+			closeAll(urgent)
+			urgent = nil
 		}
 	}
 }
@@ -87,6 +103,8 @@ type task int
 const (
 	followStore task = iota
 	savePeriodically
+	// saveUrgently leaves the prune to the next step, because the agent may be waiting to stop.
+	saveUrgently
 )
 
 // step does what the state calls for.
@@ -103,12 +121,12 @@ func (w *workspace) step(ctx context.Context, whileOpen task) error {
 		_ = w.copy.MakeReadOnly(ctx) // it fails while a file is open for writing, and the next step tries again
 	}
 	w.commitFailedRewind(ctx)
-	if whileOpen == savePeriodically || w.mustSaveAtOnce(ctx) {
+	if whileOpen != followStore || w.mustSaveAtOnce(ctx) {
 		_, err = w.saveWhileWritable(ctx, periodicSave, "")
 		err = w.report(ctx, err)
 	}
 	w.dropHistoryIfIdle(ctx) // also after a failed save, which may need the space
-	if err != nil {
+	if err != nil || whileOpen == saveUrgently {
 		return err
 	}
 	w.pruneIfIdle(ctx)

@@ -54,6 +54,8 @@ type workspace struct {
 	// drop of history, if one is running.
 	requests       int
 	interruptPrune context.CancelFunc
+	// urgentSaves are the requests for an urgent save that the saver has not started yet.
+	urgentSaves []chan struct{}
 	// pending is from the last record that was read.
 	pending stored.Requests
 	// noticedRecord is from the last call of Manager.NoticeRecord.
