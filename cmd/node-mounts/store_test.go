@@ -4,8 +4,6 @@ package main
 
 import (
 	"net/http"
-	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -30,15 +28,14 @@ func TestTheStoreCommandsOnABucket(t *testing.T) {
 	run("reading needs no right to write", readOnly)
 	run("mistakes in a URL are errors", wrongURLs)
 	run("overlap of a store and its target is refused", overlaps)
-	run("delete takes only unchanged copies", deletion)
+	run("forged records do not reach the backup of an earlier day", forgedRecord)
+	run("expiry counts only complete backups, and follows only a success", expiry)
+	run("damage in an old checkpoint is reported, and new work is backed up", oldDamage)
 	run("repair replaces a damaged object", repair)
 }
 
 func backupAndRestore(t *testing.T, u user, _ *storetest.S3) {
-	page, err := os.ReadFile("../../docs/tasks/backup-and-restore.md")
-	must(t, err)
-	cronJob := regexp.MustCompile(`command: \[(.*), "s3://.*", "s3://.*"\]`).FindStringSubmatch(string(page))
-	backUp := strings.ReplaceAll(cronJob[1], ",", "") + ` "$URL" "$OTHER"`
+	const backUp = `node-mounts store copy "$URL" "$OTHER"`
 	u.run(0, backUp, "copied record 9")
 	if out := u.run(0, backUp); out != "" {
 		t.Errorf("the second run prints %s", out)
@@ -69,7 +66,7 @@ func readOnly(t *testing.T, u user, server *storetest.S3) {
 
 func wrongURLs(t *testing.T, u user, server *storetest.S3) {
 	server.Do(t, http.MethodPut, "/store/mistakes/volume/.node-mounts/store/team/id/records/1.json", nil)
-	for _, command := range []string{`list "$WRONG" -o json`, `copy "$WRONG" store --delete`} {
+	for _, command := range []string{`list "$WRONG" -o json`, `copy "$WRONG" store`} {
 		run := func(status int, url string, want ...string) {
 			u.with("WRONG="+url).run(status, "node-mounts store "+command, want...)
 		}
@@ -98,23 +95,11 @@ func overlaps(t *testing.T, u user, server *storetest.S3) {
 	otherAddress := server.Front(t, "127.0.0.1:0")
 	for _, prefix := range []string{"overlap/store", "overlap/store/backup", "overlap"} {
 		for _, target := range []string{server.URL(prefix), otherAddress.URL(prefix)} {
-			u.with("TARGET="+target).run(2, `node-mounts store copy "$URL" "$TARGET" --delete`, "overlaps the store s3://store/overlap/store")
+			u.with("TARGET="+target).run(2, `node-mounts store copy "$URL" "$TARGET"`, "overlaps the store s3://store/overlap/store")
 		}
 	}
 	if after := server.Keys(t, "overlap/"); !slices.Equal(before, after) {
 		t.Errorf("the keys have changed from %q to %q", before, after)
-	}
-}
-
-func deletion(t *testing.T, u user, server *storetest.S3) {
-	const snapshot = "delete/store/team/snapshot-id/"
-	u.run(0, `rm -r store/team/snapshot-id; node-mounts store copy store "$URL"`, "kept, although the source no longer has it")
-	server.Do(t, http.MethodDelete, "/store/"+snapshot+"records/4.copied", nil) // as a cluster's next commit would
-	u.run(1, `node-mounts store copy store "$URL" --delete`, "nothing was deleted")
-	server.Do(t, http.MethodPut, "/store/"+snapshot+"records/4.copied", nil)
-	u.run(0, `node-mounts store copy store "$URL" --delete`, "deleted, because the source no longer has it")
-	if left := server.Keys(t, snapshot); len(left) > 0 {
-		t.Errorf("the bucket still has %q", left)
 	}
 }
 

@@ -55,11 +55,11 @@ func TestTheCommandsOfTheBackupGuideWork(t *testing.T) {
 		}
 		command := strings.Join(job.Spec.JobTemplate.Spec.Template.Spec.Containers[0].Command, " ")
 		if !strings.Contains(command, "://") { // the tests of cmd/node-mounts run the one for buckets
-			script += command + "\n"
+			script += command + "\nmv /backup/* /backup/2026-01-31\n" // the day of the examples
 		}
 	}
 	// The volume is lost before each restore.
-	script = regexp.MustCompile(`(?m)^node-mounts store copy /backup/store /store( team/app)?$`).ReplaceAllString(script, "rm -r /store\n$0")
+	script = regexp.MustCompile(`(?m)^node-mounts store copy /backup/2026-01-31 /store( team/app)?$`).ReplaceAllString(script, "rm -r /store\n$0")
 	script += "node-mounts store check /store; node-mounts store extract /store team/app restored; diff -r -x index restored /backup/app"
 
 	cmd := exec.CommandContext(t.Context(), "sh", "-exc", strings.ReplaceAll(script, " /", " ./"))

@@ -27,7 +27,7 @@ func newCheck(open BucketOpener) *cobra.Command {
 checkpoint or base that has it. A path that ends with a slash is a directory whose listing is
 damaged. It exits with 3 if it finds damage, and with 1 if it could not read something. With a
 fork, it also checks its parent.`,
-		Example: `  node-mounts store check /backup/store
+		Example: `  node-mounts store check /backup/2026-01-31
   node-mounts store check s3://my-bucket/store team-a/ada-app`,
 		Args: cmdline.ArgsBetween(1, 2, "a STORE"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
@@ -63,7 +63,7 @@ func checkStore(ctx context.Context, out io.Writer, from location, s selection) 
 			failed.add(checked.Value.name, checked.Err)
 		}
 	}
-	return failed.err("did not pass the check")
+	return errors.Join(failed.err("did not pass the check"), from.checkComplete(ctx, s))
 }
 
 // withParents adds the parent of each fork, which contains the files that the fork has inherited.

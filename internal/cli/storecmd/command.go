@@ -28,14 +28,14 @@ func Command(open BucketOpener) *cobra.Command {
 		Short: "List, check, extract and copy saved workspaces and snapshots, without a cluster",
 		Long: `These commands read a STORE: the directory ` + storedir.Root + ` of the shared volume, a bucket
 with its URL as in the Helm value store.url, or a copy of either. They may run while workspaces are
-being saved, and only copy changes a store: its TARGET. NAMESPACE selects the directories of one
+being saved, and none of them changes its STORE. NAMESPACE selects the directories of one
 namespace, and NAMESPACE/NAME those of one name or ID.
 
 For s3://, gs:// and azblob://, they use the same credentials as the cloud's own tools. A STORE needs
 only the rights to list and to read.`,
 		Args: cobra.NoArgs,
 	}
-	cmd.AddCommand(newList(open), newCheck(open), newExtract(open), newCopy(open))
+	cmd.AddCommand(newList(open), newCheck(open), newExtract(open), newCopy(open), newBackup(open))
 	for _, sub := range cmd.Commands() {
 		sub.ValidArgsFunction = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
 	}

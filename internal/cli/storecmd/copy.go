@@ -5,20 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/store/backup"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // copyRun is one run of `store copy`.
 type copyRun struct {
-	repair, delete, noFence bool
+	repair, noFence bool
 
 	source, target storage.Storage
 	selection      selection
@@ -29,7 +28,7 @@ func newCopy(open BucketOpener) *cobra.Command {
 	var c copyRun
 	cmd := &cobra.Command{
 		Use:   "copy STORE TARGET [NAMESPACE[/NAME]]",
-		Short: "Back up a store while it is in use, or restore or repair one from a backup",
+		Short: "Copy a store while it is in use, or restore or repair one from a backup",
 		Long: `copy brings TARGET, a directory or a bucket, up to date with STORE. It transfers only new packs, and
 verifies them. After an interruption, run it again. Until then, TARGET has the old state or the new
 one. A bucket as TARGET must first pass the same probe of conditional writes as a cluster's store.
@@ -37,10 +36,9 @@ one. A bucket as TARGET must first pass the same probe of conditional writes as 
 It leaves a workspace in TARGET as it is if that is newer, or has files that STORE has lost to
 damage or a rollback. It then goes on with the others, and exits with 3. It lists forks, which are
 temporary, and does not copy them.`,
-		Example: `  node-mounts store copy /store /backup/store --delete
-  node-mounts store copy s3://my-bucket/store gs://my-backups/store
-  node-mounts store copy /backup/store /store team-a/ada-app
-  node-mounts store copy /backup/store /store team-a/ada-app --repair`,
+		Example: `  node-mounts store copy s3://my-bucket/store gs://new-bucket/store
+  node-mounts store copy /backup/2026-01-31 /store team-a/ada-app
+  node-mounts store copy /backup/2026-01-31 /store team-a/ada-app --repair`,
 		Args: cmdline.ArgsBetween(2, 3, "a STORE and a TARGET"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			to, err := open.locate(cmd.Context(), args[0])
@@ -54,40 +52,43 @@ temporary, and does not copy them.`,
 		}),
 	}
 	cmd.Flags().BoolVar(&c.repair, "repair", false, "only replace the damaged packs of TARGET with their intact copies in STORE")
-	cmd.Flags().BoolVar(&c.delete, "delete", false, "delete the workspaces and snapshots that STORE no longer has, if all others were copied; refused unless they are unchanged copies")
-	cmd.Flags().BoolVar(&c.noFence, "no-fence", false, "write to a bucket that ignores conditional writes; safe only for a backup that nothing else writes meanwhile")
+	c.addFenceFlag(cmd)
 	return cmd
 }
 
-func (c *copyRun) run(ctx context.Context, from, to location) (err error) {
-	if c.repair && c.delete {
-		return cmdline.Usage(errors.New("pass only one of --repair and --delete"), "")
-	}
-	if c.source, err = from.read(ctx); err != nil {
+func (c *copyRun) addFenceFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.noFence, "no-fence", false, "write to a bucket that ignores conditional writes; safe only for a backup that nothing else writes meanwhile")
+}
+
+func (c *copyRun) run(ctx context.Context, from, to location) error {
+	selected, err := c.prepare(ctx, from, to)
+	if err != nil {
 		return err
+	}
+	if c.repair {
+		return c.repairAll(ctx, selected)
+	}
+	_, err = c.copyAll(ctx, selected)
+	return errors.Join(err, from.checkComplete(ctx, c.selection))
+}
+
+// prepare checks both locations, sets their storages, and returns the selected directories.
+func (c *copyRun) prepare(ctx context.Context, from, to location) (selected []backup.Directory, err error) {
+	if c.source, err = from.read(ctx); err != nil {
+		return nil, err
 	}
 	if err := checkTarget(ctx, from, to); err != nil {
-		return err
+		return nil, err
 	}
 	c.target = to.storage()
 	selectedIn := c.source
 	if c.repair {
 		selectedIn = c.target
 	}
-	selected, err := c.selection.require(ctx, selectedIn)
-	if err != nil {
-		return err
+	if selected, err = c.selection.require(ctx, selectedIn); err != nil {
+		return nil, err
 	}
-	if err := c.prepareTarget(ctx, from, to); err != nil {
-		return err
-	}
-	if c.repair {
-		return c.repairAll(ctx, selected)
-	}
-	if err := c.copyAll(ctx, selected); err != nil {
-		return err
-	}
-	return c.handleGone(ctx, selected)
+	return selected, c.prepareTarget(ctx, from, to)
 }
 
 // checkTarget returns an error if the target is a shared volume, or if writing to it would change the source.
@@ -138,7 +139,8 @@ type transferred struct {
 	name string
 }
 
-func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) error {
+// copyAll reports whether the target now contains every directory, if only with the damage that it has in the source.
+func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) (isComplete bool, _ error) {
 	copyOne := func(ctx context.Context, d backup.Directory) (transferred, error) {
 		result, err := backup.Copy(ctx, c.source, c.target, d)
 		wasUpToDate := result == backup.Result{} && err == nil
@@ -148,9 +150,10 @@ func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) erro
 		return transferred{Result: result, name: nameIn(ctx, c.source, d)}, err
 	}
 	failed := directoryErrors{out: c.out}
+	isComplete = true
 	for _, copied := range backup.Each(ctx, selected, copyOne) {
 		if ctx.Err() != nil {
-			return context.Cause(ctx)
+			return false, context.Cause(ctx)
 		}
 		if errors.Is(copied.Err, backup.ErrFork) {
 			fmt.Fprintf(c.out, "%s: skipped, because it is a fork\n", copied.Value.name)
@@ -160,8 +163,10 @@ func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) erro
 			fmt.Fprintf(c.out, "%s: copied %s\n", copied.Value.name, describeTransfer(copied.Value.Result))
 		}
 		failed.add(copied.Value.name, explainFullTarget(copied.Err))
+		isInTarget := copied.Err == nil || errors.Is(copied.Err, pack.ErrDamaged)
+		isComplete = isComplete && isInTarget
 	}
-	return failed.err("could not be copied intact")
+	return isComplete, failed.err("could not be copied intact")
 }
 
 func (c *copyRun) repairAll(ctx context.Context, selected []backup.Directory) error {
@@ -188,81 +193,6 @@ func explainFullTarget(err error) error {
 		return errors.New("the volume of the target is full")
 	}
 	return err
-}
-
-// handleGone reports or deletes the directories that findGone returns.
-func (c *copyRun) handleGone(ctx context.Context, listed []backup.Directory) error {
-	gone, err := c.findGone(ctx, listed)
-	if err != nil {
-		return err
-	}
-	if !c.delete {
-		for _, d := range gone {
-			fmt.Fprintf(c.out, "%s: kept, although the source no longer has it\n", nameIn(ctx, c.target, d))
-		}
-		return nil
-	}
-	if err := c.checkAreCopies(ctx, gone); err != nil {
-		return err
-	}
-	for _, d := range slices.Backward(gone) { // recovered changes first, while their workspace has its name
-		name := nameIn(ctx, c.target, d)
-		if err := d.In(c.target).Delete(ctx); err != nil {
-			return err
-		}
-		fmt.Fprintf(c.out, "%s: deleted, because the source no longer has it\n", name)
-	}
-	return nil
-}
-
-// findGone returns the directories of the target that the source has purged or lacks. listed are those that the source
-// had at the start. If one of them has vanished without a tombstone, the volume may have been unmounted.
-func (c *copyRun) findGone(ctx context.Context, listed []backup.Directory) (gone []backup.Directory, _ error) {
-	selected, err := c.selection.find(ctx, c.target)
-	if err != nil {
-		return nil, err
-	}
-	isGone := func(ctx context.Context, d backup.Directory) (bool, error) {
-		head, err := d.In(c.source).Head(ctx)
-		isAbsent := errors.Is(err, fs.ErrNotExist) && !slices.Contains(listed, d)
-		if !isAbsent && !head.Purged {
-			return false, nil
-		}
-		number, err := d.In(c.target).Number(ctx)
-		if err != nil || number == 0 { // without a record, it is none of a store's
-			return false, err
-		}
-		own, err := d.In(c.target).Head(ctx)
-		if isStorageError(err) {
-			return false, err
-		}
-		return !own.Purged, nil // a tombstone has no files, and a node may need it
-	}
-	for d, outcome := range backup.Each(ctx, selected, isGone) {
-		if outcome.Err != nil {
-			return nil, outcome.Err
-		}
-		if outcome.Value {
-			gone = append(gone, d)
-		}
-	}
-	return gone, nil
-}
-
-// checkAreCopies returns an error if anything but this command has written one of these directories of the target. That
-// is then a store in use, as when the arguments are swapped.
-func (c *copyRun) checkAreCopies(ctx context.Context, directories []backup.Directory) error {
-	for _, d := range directories {
-		isCopied, err := d.In(c.target).IsCopied(ctx)
-		if err != nil {
-			return err
-		}
-		if !isCopied {
-			err := fmt.Errorf("nothing was deleted: %s is not an unchanged copy, so the target may be a store in use", nameIn(ctx, c.target, d))
-			return cmdline.WithHint(err, "the backup is the second argument; if it is, move that directory out of it")
-		}
-	}
-	return nil
 }
 
 // nameIn names a directory in a message, if need be without the name of its object.

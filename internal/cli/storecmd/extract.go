@@ -46,8 +46,8 @@ the files that it has inherited.
 It omits and lists what could harm you: Git's hooks and settings, symlinks that may lead outside,
 and names that are unsafe on some systems. If files are damaged, it writes all others, lists the
 damaged ones, and exits with 3.`,
-		Example: `  node-mounts store extract /backup/store team-a/ada-app ada-app
-  node-mounts store extract /backup/store team-a/ada-app ada-app.tar --tar --checkpoint 12 --verbatim`,
+		Example: `  node-mounts store extract /backup/2026-01-31 team-a/ada-app ada-app
+  node-mounts store extract /backup/2026-01-31 team-a/ada-app ada-app.tar --tar --checkpoint 12 --verbatim`,
 		Args: cmdline.ArgsBetween(3, 3, "a STORE, NAMESPACE/NAME and an OUTPUT"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			x.out = cmd.OutOrStdout()

@@ -72,9 +72,9 @@ func newList(open BucketOpener) *cobra.Command {
 		Long: `list reads only the records. A directory is Stored, Locked by a node, Retained after the deletion
 of its object, Purged, or Unreadable. Recovered changes are those of a node that has returned
 after a takeover. Names and notes with special characters are quoted.`,
-		Example: `  node-mounts store list /backup/store
+		Example: `  node-mounts store list /backup/2026-01-31
   node-mounts store list 's3://my-bucket/store?region=eu-west-1'
-  node-mounts store list /backup/store team-a/ada-app --checkpoints`,
+  node-mounts store list /backup/2026-01-31 team-a/ada-app --checkpoints`,
 		Args: cmdline.ArgsBetween(1, 2, "a STORE"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			return o.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr(), from, parseSelection(args))

@@ -81,6 +81,16 @@ func (l location) String() string {
 	return l.dir
 }
 
+// join returns the argument that names a subdirectory.
+func (l location) join(name string) string {
+	if !l.isBucket() {
+		return filepath.Join(l.dir, name)
+	}
+	url := l.url
+	url.Prefix = path.Join(url.Prefix, name)
+	return url.String()
+}
+
 func (l location) storage() storage.Storage {
 	if l.isBucket() {
 		return l.bucket
@@ -115,6 +125,18 @@ func (l location) checkExists(ctx context.Context) error {
 		return cmdline.WithHint(fmt.Errorf("%s has no workspace or snapshot", l), "check the prefix: the keys of a store are PREFIX/NAMESPACE/ID/records/N.json")
 	}
 	return nil
+}
+
+// checkComplete returns an error if the store is a backup that may lack some of the selected directories.
+func (l location) checkComplete(ctx context.Context, s selection) error {
+	if s.name != "" { // the caller has found it
+		return nil
+	}
+	isIncomplete, err := backup.IsIncomplete(ctx, l.storage(), ".")
+	if err != nil || !isIncomplete {
+		return err
+	}
+	return cmdline.CheckFailed(fmt.Errorf("the backup %s is incomplete, so it may lack workspaces and snapshots", l), "restore those from the backup of another day")
 }
 
 func (l location) explainUnreadable(err error) error {

@@ -51,9 +51,10 @@ func Copy(ctx context.Context, source, target storage.Storage, d Directory) (Res
 		}
 	}
 	c := copier{
-		transfer: transfer{source: d.In(source), target: d.In(target)},
-		ref:      checkpoints.Ref{Series: d.Enclosing().In(source), Recovered: d.Recovered},
-		intact:   map[string]bool{},
+		transfer:  transfer{source: d.In(source), target: d.In(target)},
+		targetRef: checkpoints.Ref{Series: d.Enclosing().In(target), Recovered: d.Recovered},
+		sourceRef: checkpoints.Ref{Series: d.Enclosing().In(source), Recovered: d.Recovered},
+		intact:    map[string]bool{},
 	}
 	var err error
 	for range maxAttempts {
@@ -67,8 +68,8 @@ func Copy(ctx context.Context, source, target storage.Storage, d Directory) (Res
 
 type copier struct {
 	transfer
-	ref    checkpoints.Ref // to the source
-	intact map[string]bool // the names of the packs that were fetched and verified
+	sourceRef, targetRef checkpoints.Ref
+	intact               map[string]bool // the names of the packs that were fetched and verified
 }
 
 func (c *copier) try(ctx context.Context) error {
@@ -92,7 +93,7 @@ func (c *copier) try(ctx context.Context) error {
 	hasMuchToLose := dropsPacks || len(damaged) > 0
 	replacesState := old.Number > 0 && !isCurrent
 	if replacesState && isSuspect && hasMuchToLose {
-		if err := c.checkSource(ctx); err != nil {
+		if err := c.checkNewest(ctx); err != nil {
 			return err
 		}
 	}
@@ -107,13 +108,19 @@ func (c *copier) try(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := c.target.MarkCopied(ctx, next.Number); err != nil {
-		return err
-	}
-	if err := c.target.DeleteIncoming(ctx, next.Record); err != nil {
+	if err := c.deleteIncoming(ctx, next.Record, damaged); err != nil {
 		return err
 	}
 	return describeDamage(next.Record, damaged)
+}
+
+// deleteIncoming keeps the damaged packs among the incoming ones. The next copy then verifies them again, and so reports
+// the damage until it is repaired, even if no record lists it.
+func (c *copier) deleteIncoming(ctx context.Context, head records.Record, damaged []string) error {
+	if len(damaged) == 0 {
+		return c.target.DeleteIncoming(ctx, head)
+	}
+	return c.target.DeleteOldIncoming(ctx, head, damaged...)
 }
 
 func (c *copier) install(ctx context.Context, next records.File) error {
@@ -260,11 +267,17 @@ func (c *copier) fetchMissing(ctx context.Context, r records.Record) (fetched []
 }
 
 // findMissing returns the packs of r of which the target has no good copy. present has the sizes of its files.
-func (c *copier) findMissing(ctx context.Context, r records.Record, present map[string]int64) (missing []pack.Pack, err error) {
+func (c *copier) findMissing(ctx context.Context, r records.Record, present map[string]int64) (missing []pack.Pack, _ error) {
+	incoming, err := sizesIn(ctx, c.target.Incoming())
+	if err != nil {
+		return nil, err
+	}
 	for _, p := range r.AllPacks() {
 		size, isPresent := present[p.Name]
 		isGood := isPresent && size == p.Size
-		if isGood && p.Damaged { // an earlier run may have copied the damage
+		_, isIncoming := incoming[p.Name]
+		mayBeDamaged := p.Damaged || isIncoming // an earlier run may have copied the damage
+		if isGood && mayBeDamaged {
 			if isGood, err = verify(ctx, c.target.Packs(), p); err != nil {
 				return nil, err
 			}
@@ -297,14 +310,21 @@ func (c *copier) checkIsListed(ctx context.Context, p pack.Pack) error {
 	return err
 }
 
-// checkSource returns ErrWouldLose if a file of the source is damaged. A damaged pack is harmless if its bad chunks are
-// unused, or have been stored again.
-func (c *copier) checkSource(ctx context.Context) error {
-	isDamaged := false
-	if _, err := checkpoints.CheckPaths(ctx, c.ref, func(string, string) { isDamaged = true }); err != nil {
+// checkNewest returns ErrWouldLose if the source's newest checkpoint has more damaged files than the target's. Other
+// damage must not keep new work out of the target.
+func (c *copier) checkNewest(ctx context.Context) error {
+	source, err := checkpoints.Check(ctx, c.sourceRef)
+	if err != nil {
 		return fmt.Errorf("checking the source: %w", err)
 	}
-	if isDamaged {
+	if source.Newest().Count == 0 {
+		return nil
+	}
+	target, err := checkpoints.Check(ctx, c.targetRef)
+	if err != nil {
+		return fmt.Errorf("checking the target: %w", err)
+	}
+	if source.Newest().Count > target.Newest().Count {
 		return fmt.Errorf("%w: %w", ErrWouldLose, pack.ErrDamaged)
 	}
 	return nil

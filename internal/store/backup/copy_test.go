@@ -294,8 +294,8 @@ func TestALossInTheSourceNeverReachesABackup(t *testing.T) {
 			w.save(stacks[2])
 			check(t, s.Delete(t.Context(), damage(t, s, version(2)["d0/f0"])))
 		}, backup.ErrWouldLose},
-		"a damaged pack was dropped": {start, func(_ *testing.T, w *workspace, _ *storagetest.Memory) {
-			w.update(func(r *records.Record) { r.Packs, r.Damage.FoundAt = r.Packs[1:], time.Now() })
+		"a damaged pack of the newest checkpoint was dropped": {start, func(_ *testing.T, w *workspace, _ *storagetest.Memory) {
+			w.update(func(r *records.Record) { r.Packs, r.Damage.FoundAt = r.Packs[:1], time.Now() })
 		}, backup.ErrWouldLose},
 		"the user has given up damaged files": {start, func(_ *testing.T, w *workspace, _ *storagetest.Memory) {
 			w.update(func(r *records.Record) {
@@ -355,6 +355,14 @@ func TestAFirstCopyOfADamagedDirectoryHasItsIntactFilesAndFails(t *testing.T) {
 	got, omitted, err := extract(t, target, w.dir, 0)
 	if err != nil || len(got) != len(version(0))-1 || !slices.Equal(omitted, []string{"d0/f0"}) {
 		t.Errorf("the copy has %d files, and lacks %q: %v", len(got), omitted, err)
+	}
+
+	// The target lacks that file too, so it loses nothing by following the source.
+	next := version(0)
+	next["new"] = "work"
+	w.save(next.stack(t))
+	if result, err := backup.Copy(t.Context(), source, target, w.dir); !errors.Is(err, pack.ErrDamaged) || result.Record != w.head().Number {
+		t.Errorf("the next copy returned %+v, %v", result, err)
 	}
 }
 

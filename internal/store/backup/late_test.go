@@ -95,9 +95,6 @@ func TestACopyToABucketSurvivesEachFaultOfEachRequest(t *testing.T) {
 				t.Fatalf("%s is left", name)
 			}
 		}
-		if isCopied, err := w.dir.In(bucket).IsCopied(t.Context()); !isCopied {
-			t.Fatalf("the copy is not marked as one: %v", err)
-		}
 	})
 }
 

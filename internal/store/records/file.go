@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
@@ -113,29 +112,6 @@ func (s Series) deleteReplacedRecords(ctx context.Context, r Record) error {
 			return err
 		}
 	}
-	isMark := func(file storage.Entry) bool { return file.Name == copiedName(r.Number) }
-	s.deleteOldRecords(ctx, slices.DeleteFunc(files, isMark), r)
+	s.deleteOldRecords(ctx, files, r)
 	return nil
-}
-
-// copiedName is the name of an empty file beside a record. The next commit deletes it, like any old file there.
-func copiedName(number int64) string { return fmt.Sprint(number, ".copied") }
-
-// MarkCopied notes that the head, which has this number, is a copy of another store's.
-func (s Series) MarkCopied(ctx context.Context, number int64) error {
-	if isCopied, err := s.IsCopied(ctx); isCopied || err != nil {
-		return err
-	}
-	err := storage.WriteFile(ctx, s.Storage, s.recordPath(copiedName(number)), nil)
-	if err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("marking the record as a copy: %w", err)
-	}
-	return nil
-}
-
-// IsCopied reports whether nothing has been committed since MarkCopied.
-func (s Series) IsCopied(ctx context.Context) (bool, error) {
-	files, highest, err := s.listRecords(ctx)
-	mark := copiedName(numberOf(highest.Name))
-	return slices.ContainsFunc(files, func(file storage.Entry) bool { return file.Name == mark }), err
 }

@@ -118,14 +118,14 @@ func (s Series) DeleteIncoming(ctx context.Context, head Record) error {
 }
 
 // DeleteOldIncoming deletes the incoming packs that an interrupted copy or repair has left of head or of earlier records.
-// It is safe however late it runs.
-func (s Series) DeleteOldIncoming(ctx context.Context, head Record) error {
+// It spares the names in keep, and is safe however late it runs.
+func (s Series) DeleteOldIncoming(ctx context.Context, head Record, keep ...string) error {
 	incoming, err := s.listIncoming(ctx)
 	if err != nil {
 		return err
 	}
 	for _, file := range incoming {
-		if numberOf(file.Name) > head.Number {
+		if numberOf(file.Name) > head.Number || slices.Contains(keep, file.Name) {
 			continue
 		}
 		if err := s.Storage.Delete(ctx, path.Join(s.Incoming().Path, file.Name)); err != nil {
