@@ -52,9 +52,9 @@ func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
 
 func (c *Retained) requestPurge(ctx context.Context, r *v1alpha1.RetainedData) error {
 	if r.Data.Reason == v1alpha1.RetainedOtherCluster {
-		return fmt.Errorf("the data of %s is another cluster's: purge it there, or first allow its adoption in this one", r.Data.Name)
+		return fmt.Errorf("the data of %s is another cluster's: purge it there", r.Data.Name)
 	}
-	if err := c.annotate(ctx, r, v1alpha1.PurgeAnnotation, r.UID); err != nil {
+	if err := c.annotate(ctx, r, map[string]types.UID{v1alpha1.PurgeAnnotation: r.UID}); err != nil {
 		return fmt.Errorf("purge the data of %s: %w", r.Data.Name, err)
 	}
 	return nil
@@ -62,8 +62,15 @@ func (c *Retained) requestPurge(ctx context.Context, r *v1alpha1.RetainedData) e
 
 // AllowAdoption gives the data of an earlier namespace or of another cluster to the namespace that has its name now, and
 // this UID. It is for a cluster administrator. It has taken effect once [Retained.WaitGone] returns.
-func (c *Retained) AllowAdoption(ctx context.Context, r *v1alpha1.RetainedData, namespace types.UID) error {
-	if err := c.annotate(ctx, r, v1alpha1.AdoptIntoAnnotation, namespace); err != nil {
+//
+// For another cluster's data, stoppedCluster must be the UID of that cluster. The caller thereby states that it will
+// never use this store again. For other data, it is "".
+func (c *Retained) AllowAdoption(ctx context.Context, r *v1alpha1.RetainedData, namespace, stoppedCluster types.UID) error {
+	if r.Data.Cluster != stoppedCluster {
+		return fmt.Errorf("the data of %s is not from the stopped cluster %q, so its own cluster may still use it", r.Data.Name, stoppedCluster)
+	}
+	request := map[string]types.UID{v1alpha1.AdoptIntoAnnotation: namespace, v1alpha1.StoppedClusterAnnotation: stoppedCluster}
+	if err := c.annotate(ctx, r, request); err != nil {
 		return fmt.Errorf("allow the adoption of %s: %w", r.Data.Name, err)
 	}
 	return nil
@@ -84,9 +91,9 @@ func (c *Retained) WaitGone(ctx context.Context, r *v1alpha1.RetainedData) error
 	return ignoreNotFound(err)
 }
 
-func (c *Retained) annotate(ctx context.Context, r *v1alpha1.RetainedData, key string, value types.UID) error {
+func (c *Retained) annotate(ctx context.Context, r *v1alpha1.RetainedData, annotations map[string]types.UID) error {
 	// The API server refuses a patch with another UID.
-	metadata := map[string]any{"uid": r.UID, "annotations": map[string]any{key: value}}
+	metadata := map[string]any{"uid": r.UID, "annotations": annotations}
 	return patchMetadata(ctx, c.api, retainedResource, r, metadata)
 }
 

@@ -23,6 +23,9 @@ const (
 	// It counts only on a RetainedData in the release's namespace. Its value is the UID of the namespace that has the
 	// name in data.namespace now.
 	AdoptIntoAnnotation = "mounts.datalayer.io/adopt-into"
+	// StoppedClusterAnnotation is an administrator's statement that another cluster will never use this store again. Its
+	// value is data.cluster. Without it, AdoptIntoAnnotation has no effect on that cluster's data.
+	StoppedClusterAnnotation = "mounts.datalayer.io/stopped-cluster"
 
 	// NamespaceLabel has the data.namespace of a RetainedData.
 	NamespaceLabel = "mounts.datalayer.io/namespace"
@@ -148,6 +151,13 @@ type RetainedDirectory struct {
 	// +kubebuilder:validation:MaxLength=63
 	// +optional
 	NamespaceUID types.UID `json:"namespaceUID,omitempty"`
+	// cluster is set if the reason is OtherCluster. It is the UID of that cluster's namespace kube-system.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=63
+	// +optional
+	Cluster types.UID `json:"cluster,omitempty"`
 	// name is the name of that object.
 	//
 	// +required

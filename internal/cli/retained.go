@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
@@ -72,7 +73,7 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 		fmt.Fprintln(o.errOut, "no data is retained")
 		return nil
 	}
-	head := []string{"NAMESPACE", "KIND", "NAME", "OWNER", "SIZE", "REASON", "PURGE", "ID", "FORKS", "BASE", "NAMESPACE-UID"}
+	head := []string{"NAMESPACE", "KIND", "NAME", "OWNER", "SIZE", "REASON", "PURGE", "ID", "FORKS", "BASE", "NAMESPACE-UID", "CLUSTER"}
 	var rows [][]string
 	for _, d := range directories {
 		owner := cmp.Or(d.Owner.User, "policy "+d.Owner.Policy)
@@ -82,13 +83,13 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 		}
 		rows = append(rows, []string{
 			d.Namespace, string(d.Kind), d.Name, owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID,
-			abbreviate(d.Forks), d.Base, string(d.NamespaceUID),
+			abbreviate(d.Forks), d.Base, string(d.NamespaceUID), string(d.Cluster),
 		})
 	}
 	hasOthers := slices.ContainsFunc(directories, func(d v1alpha1.RetainedDirectory) bool { return d.Namespace != o.namespace })
 	hasForks := slices.ContainsFunc(directories, func(d v1alpha1.RetainedDirectory) bool { return len(d.Forks) > 0 })
 	return printer.WriteColumns(o.out, head, rows,
-		printer.ShownIf(hasForks, "FORKS"), printer.ShownIf(hasOthers, "NAMESPACE"), printer.ShownIf(o.format == printer.Wide, "BASE", "NAMESPACE-UID"))
+		printer.ShownIf(hasForks, "FORKS"), printer.ShownIf(hasOthers, "NAMESPACE"), printer.ShownIf(o.format == printer.Wide, "BASE", "NAMESPACE-UID", "CLUSTER"))
 }
 
 func newRetainedPurge() *cobra.Command {
@@ -144,36 +145,43 @@ func describeRetained(r *v1alpha1.RetainedData) string {
 
 func newRetainedAllow() *cobra.Command {
 	var f operationFlags
-	var from string
+	var from, stoppedCluster string
 	cmd := &cobra.Command{
 		Use:   "allow NAMESPACE",
-		Short: "Let a namespace adopt the data of an earlier one with its name, or of another cluster",
+		Short: "Let a namespace adopt the data of an earlier one with its name, or of a stopped cluster",
 		Long: `allow is for a cluster administrator, after a namespace was recreated or restored. Run it only
-if the same team has the namespace now, and if no other cluster uses that data any more. Each
-workspace and snapshot then goes to the object with its name and owner, whenever that is created.`,
+if the same team has the namespace now. Each workspace and snapshot then goes to the object with its
+name and owner, whenever that is created.
+
+It leaves another cluster's data alone. With --stopped-cluster, you state that the cluster is gone for
+good, or that this store is a copy which it does not use. A cluster that still uses the store would
+lose all workspaces and snapshots of the namespace.`,
 		Example: `  node-mounts retained allow team-red`,
 		Args:    cmdline.ArgsBetween(1, 1, "a NAMESPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error { return o.allowAdoption(ctx, args[0], from) })
+			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error {
+				return o.allowAdoption(ctx, args[0], from, types.UID(stoppedCluster))
+			})
 		},
 	}
 	cmd.Flags().StringVar(&from, "from", "", "`UID` of the earlier namespace, if there were several")
+	cmd.Flags().StringVar(&stoppedCluster, "stopped-cluster", "", "take the data of the cluster with this `UID`, which will never use this store again")
 	f.addServerFlags(cmd)
 	f.addTimeoutFlag(cmd, defaultDeleteWait)
 	return cmd
 }
 
-func (o *operation) allowAdoption(ctx context.Context, name, from string) error {
+func (o *operation) allowAdoption(ctx context.Context, name, from string, stoppedCluster types.UID) error {
 	namespace, err := o.core.Namespaces().Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return fmt.Errorf("read the namespace, which must exist first: %w", err)
 	}
-	earlier, err := o.findEarlierData(ctx, name, from)
+	earlier, err := o.findEarlierData(ctx, name, from, stoppedCluster)
 	if err != nil {
 		return err
 	}
 	for i := range earlier {
-		if err := o.retained().AllowAdoption(ctx, &earlier[i], namespace.UID); err != nil {
+		if err := o.retained().AllowAdoption(ctx, &earlier[i], namespace.UID, stoppedCluster); err != nil {
 			return err
 		}
 	}
@@ -187,7 +195,8 @@ func (o *operation) allowAdoption(ctx context.Context, name, from string) error 
 }
 
 // findEarlierData returns the data of one earlier namespace with this name. from is its UID, or "" if there is only one.
-func (s *session) findEarlierData(ctx context.Context, name, from string) ([]v1alpha1.RetainedData, error) {
+// The namespace was in stoppedCluster, or in this cluster if that is "".
+func (s *session) findEarlierData(ctx context.Context, name, from string, stoppedCluster types.UID) ([]v1alpha1.RetainedData, error) {
 	all, err := s.retained().List(ctx, metav1.NamespaceAll)
 	if err != nil {
 		return nil, err
@@ -195,13 +204,23 @@ func (s *session) findEarlierData(ctx context.Context, name, from string) ([]v1a
 	reasons := []v1alpha1.RetainedReason{v1alpha1.RetainedNamespaceGone, v1alpha1.RetainedOtherNamespace, v1alpha1.RetainedOtherCluster}
 	var earlier []v1alpha1.RetainedData
 	uids := map[string]bool{}
+	hasOtherCluster := false
 	for _, r := range all {
 		uid := string(r.Data.NamespaceUID)
 		isSelected := from == "" || from == uid
-		if isSelected && r.Data.Namespace == name && slices.Contains(reasons, r.Data.Reason) {
+		isEarlier := r.Data.Namespace == name && slices.Contains(reasons, r.Data.Reason)
+		switch {
+		case !isSelected, !isEarlier:
+		case r.Data.Cluster != stoppedCluster:
+			hasOtherCluster = true
+		default:
 			earlier = append(earlier, r)
 			uids[uid] = true
 		}
+	}
+	if len(earlier) == 0 && hasOtherCluster && stoppedCluster == "" {
+		return nil, cmdline.WithHint(fmt.Errorf("the data of %s belongs to another cluster, which may still use it", name),
+			"give this cluster a store of its own; if it replaces the other cluster, see `node-mounts retained allow --help`")
 	}
 	list := "`node-mounts retained list -A -o wide" + s.clusterArgs + "`"
 	switch len(uids) {

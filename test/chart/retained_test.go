@@ -58,6 +58,7 @@ func retainedData(t *testing.T, o collection) {
 				verdict(t, o.tryPatch(t, c.who, name, meta("annotations", v1alpha1.PurgeAnnotation, "uid")), refusal)
 			}
 			verdict(t, o.tryPatch(t, c.who, "earlier", meta("annotations", v1alpha1.AdoptIntoAnnotation, "uid")), c.allows)
+			verdict(t, o.tryPatch(t, c.who, "earlier", meta("annotations", v1alpha1.StoppedClusterAnnotation, "uid")), c.allows)
 		})
 	}
 	forgedRetainedData(t, o, adas)

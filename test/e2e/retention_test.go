@@ -253,11 +253,13 @@ kubectl get crd -o name | grep mounts.datalayer.io | xargs kubectl delete`)
 	r.do(t, "kubectl delete mountbindings --all")
 }
 
-// restoreIntoNewCluster allows the adoption with kubectl.
+// restoreIntoNewCluster allows the adoption with kubectl, which takes effect once the old cluster is declared stopped.
 func (r restoring) restoreIntoNewCluster(t *testing.T) {
 	r.restoreAndWait(t)
 	wantMatch(t, r.do(t, "node-mounts retained list -n "+system), "^"+runtimes+" +Workspace +app +ada .* OtherCluster +on request ")
 	r.do(t, strings.TrimPrefix(codeBlocks(t, retentionPage, "console")[0], "$ "))
+	findCluster := "OLD_CLUSTER=$(kubectl get retaineddata -n " + system + " -o jsonpath='{.items[0].data.cluster}')\n"
+	r.do(t, findCluster+strings.TrimPrefix(codeBlocks(t, retentionPage, "console")[1], "$ "))
 	r.wantFiles(t)
 }
 

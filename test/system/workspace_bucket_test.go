@@ -77,6 +77,7 @@ func workspaceInABucket(t *testing.T, c *cluster, api client.Client) {
 		w.mustFind(target+"/saved", true)
 		w.mustFind(target+"/last", false)
 	}
+	anotherClustersDataIsLeftAlone(w, c)
 	w.end()
 
 	dir := "prefix/" + w.n.namespace + "/" + w.workspace.Status.StoreID + "/"

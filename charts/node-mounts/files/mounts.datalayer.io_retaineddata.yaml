@@ -79,6 +79,12 @@ spec:
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
+              cluster:
+                description: cluster is set if the reason is OtherCluster. It is the
+                  UID of that cluster's namespace kube-system.
+                maxLength: 63
+                minLength: 1
+                type: string
               deletedAt:
                 description: 'deletedAt is when the retention began: at the deletion,
                   or again for an object that is to adopt the data.'

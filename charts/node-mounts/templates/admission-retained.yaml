@@ -28,7 +28,7 @@ spec:
     - name: changesPurge
       expression: variables.updates && variables.new[?"mounts.datalayer.io/purge"] != variables.old[?"mounts.datalayer.io/purge"]
     - name: changesAdoption
-      expression: variables.updates && variables.new[?"mounts.datalayer.io/adopt-into"] != variables.old[?"mounts.datalayer.io/adopt-into"]
+      expression: variables.updates && ["mounts.datalayer.io/adopt-into", "mounts.datalayer.io/stopped-cluster"].exists(key, variables.new[?key] != variables.old[?key])
     # In any other namespace, the owner's name may mean another user.
     - name: isOfThisNamespace
       expression: variables.data.namespace == request.namespace && variables.data.reason in ["Deleted", "ObjectMissing"]

@@ -81,7 +81,7 @@ func retainedDataResource() informers.Resource {
 		if _, err := informers.StripMetadata(retained); err != nil {
 			return nil, err
 		}
-		for _, key := range []string{v1alpha1.PurgeAnnotation, v1alpha1.AdoptIntoAnnotation} {
+		for _, key := range []string{v1alpha1.PurgeAnnotation, v1alpha1.AdoptIntoAnnotation, v1alpha1.StoppedClusterAnnotation} {
 			const maxUID = 64
 			if value := annotations[key]; value != "" && len(value) <= maxUID {
 				metav1.SetMetaDataAnnotation(&retained.ObjectMeta, key, value)

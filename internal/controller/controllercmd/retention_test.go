@@ -370,6 +370,7 @@ func foreignData(r *retaining) {
 	here := &corev1.Namespace{}
 	r.must(r.Get(r.Context(), client.ObjectKey{Name: namespace}, here))
 	r.setAnnotation(retained, v1alpha1.AdoptIntoAnnotation, here.UID)
+	r.setAnnotation(retained, v1alpha1.StoppedClusterAnnotation, retained.Data.Cluster)
 	r.waitForRetained(namespace, namespace, foreign.Status.StoreID, v1alpha1.RetainedDeleted) // and its time starts again
 	r.expectAdopted(r.restore(foreign), foreign)
 

@@ -20,12 +20,12 @@ func (r *Reconciler) CheckAdoption(ctx context.Context, o client.Object, dir cat
 	stored := dir.Head.Object
 	if !namespace.Contains(stored) {
 		r.RequestRetention(dir.Namespace, dir.ID) // the administrator needs its RetainedData
-		from := "an earlier namespace of this name"
 		if stored.Cluster != namespace.Cluster {
-			from = "another cluster"
+			return access.Problemf(v1alpha1.ReasonAdoptionNotAllowed,
+				"the store has data of this %s from another cluster, which may still use it: choose another name, or give this cluster a store of its own; if this cluster replaces that one, see docs/tasks/delete-and-restore.md", stored.Kind)
 		}
 		return access.Problemf(v1alpha1.ReasonAdoptionNotAllowed,
-			"the store has data of this %s from %s: a cluster administrator can allow its adoption with `node-mounts retained allow %s`", stored.Kind, from, dir.Namespace)
+			"the store has data of this %s from an earlier namespace of this name: a cluster administrator can allow its adoption with `node-mounts retained allow %s`", stored.Kind, dir.Namespace)
 	}
 	if dir.BelongsTo(o) {
 		return nil

@@ -38,6 +38,8 @@ type facts struct {
 	isInUse, objectExists bool
 	// isAwaited is true if an object waits to adopt the directory. After a purge, a workspace would start empty.
 	isAwaited bool
+	// mayBeOfOtherCluster is true if no readable record names a cluster, and another cluster stores data in the namespace.
+	mayBeOfOtherCluster bool
 	// deletion is that of the directory's object, or nil.
 	deletion    *deletion
 	wentWithCRD bool
@@ -54,6 +56,7 @@ const (
 	restartRetention      // for an object that waits, or for data from a backup
 	transfer              // give the directory to the present namespace
 	enterGeneration       // let a node save its changes in a store that has replaced another
+	refuseTransfer
 	purge
 	refusePurge
 	cleanTombstone // delete what a crash or a late write has left beside the tombstone
@@ -66,6 +69,7 @@ func (f facts) nextStep() step {
 	request := f.currentRetainedData()
 	purgeRequested := request != nil && v1alpha1.PurgeRequested(request)
 	deletionPurges := f.deletion.requestsPurge(dir) && mayPurge(dir, f.namespace)
+	isProtected := !mayPurge(dir, f.namespace) || f.mayBeOfOtherCluster
 	shouldPurge := purgeRequested || deletionPurges
 	switch {
 	case f.isInUse, dir.State == catalog.Absent:
@@ -75,8 +79,8 @@ func (f facts) nextStep() step {
 	case f.objectExists:
 		return noStep
 	case f.allowsAdoption(request):
-		return transfer
-	case purgeRequested && !mayPurge(dir, f.namespace):
+		return f.transferStep(request)
+	case purgeRequested && isProtected:
 		return refusePurge
 	case shouldPurge && !dir.HasForks():
 		return purge
@@ -125,6 +129,16 @@ func (f facts) allowsAdoption(request *v1alpha1.RetainedData) bool {
 	}
 	needsPermission := f.dir.State == catalog.Filled && !f.namespace.Contains(f.dir.Head.Object)
 	return needsPermission && f.namespace.IsActive() && string(request.AdoptInto()) == f.namespace.UID
+}
+
+// transferStep takes a directory from another cluster only if the administrator has stated that this very cluster has
+// stopped. No record can show that: a dead cluster leaves its locks behind, and a running one writes nothing to idle data.
+func (f facts) transferStep(request *v1alpha1.RetainedData) step {
+	hasStopped := request.Annotations[v1alpha1.StoppedClusterAnnotation] == f.dir.Head.Object.Cluster
+	if f.isOfThisCluster() || hasStopped {
+		return transfer
+	}
+	return refuseTransfer
 }
 
 // needsMark reports whether the head has yet to record a deletion. A directory that is purged at once needs no mark.

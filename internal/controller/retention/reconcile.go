@@ -79,6 +79,9 @@ func (r *Reconciler) readFacts(ctx context.Context, req ctrl.Request, deleted *d
 			return f, err
 		}
 	}
+	if f.dir.State == catalog.Unreadable && f.dir.Head.Object.Cluster == "" {
+		f.mayBeOfOtherCluster = r.isSharedWithOtherCluster(req.Namespace)
+	}
 	namesake := r.namesakeOf(f.dir)
 	f.isInUse = namesake.StoreID == f.dir.ID
 	f.isAwaited = namesake.MayAdopt && f.dir.Owner().Is(namesake.Owner.Access())
@@ -137,10 +140,13 @@ func (r *Reconciler) takeStep(ctx context.Context, f *facts) (err error) {
 		head := dir.Head
 		head.EnterGeneration(f.generation)
 		err = r.commit(ctx, dir, head, "recording the store's generation")
+	case refuseTransfer:
+		r.Warn(f.currentRetainedData(), v1alpha1.ReasonAdoptionNotAllowed,
+			"another cluster may still use the data: only if that cluster will never use this store again, set the annotation "+v1alpha1.StoppedClusterAnnotation+" to its UID")
 	case purge, cleanTombstone:
 		err = r.purge(ctx, dir, f.namespace)
 	case refusePurge:
-		r.Warn(f.currentRetainedData(), v1alpha1.ReasonAdoptionNotAllowed, "the data is another cluster's, or a newer release has written it, so this controller does not purge it")
+		r.Warn(f.currentRetainedData(), v1alpha1.ReasonAdoptionNotAllowed, "the data may be another cluster's, or a newer release has written it, so this controller does not purge it")
 	case deleteTombstone:
 		err = r.Series(dir.Namespace, dir.ID).Delete(ctx)
 		dir.State = catalog.Absent

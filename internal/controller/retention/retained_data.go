@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	"k8s.io/apimachinery/pkg/types"
@@ -52,6 +53,13 @@ func (r *Reconciler) retainedDataOf(req ctrl.Request) []*v1alpha1.RetainedData {
 	return r.retainedDataAbout(req.Namespace, func(namespace string) []any { return r.RetainedData.Find(namespace, req.Name) })
 }
 
+// isSharedWithOtherCluster reports whether another cluster is known to store data in a namespace of the store.
+func (r *Reconciler) isSharedWithOtherCluster(namespace string) bool {
+	return slices.ContainsFunc(r.retainedDataAbout(namespace, r.RetainedData.InNamespace), func(retained *v1alpha1.RetainedData) bool {
+		return retained.Data.Reason == v1alpha1.RetainedOtherCluster
+	})
+}
+
 // desiredRetainedData returns the RetainedData that should show the directory, or nil if none should.
 func (f facts) desiredRetainedData() *v1alpha1.RetainedData {
 	dir := f.dir
@@ -69,6 +77,7 @@ func (f facts) desiredRetainedData() *v1alpha1.RetainedData {
 		data.Reason = v1alpha1.RetainedUnreadable
 	case !f.isOfThisCluster():
 		data.Reason = v1alpha1.RetainedOtherCluster
+		data.Cluster = types.UID(dir.Head.Object.Cluster)
 	case !f.namespace.IsActive():
 		data.Reason = v1alpha1.RetainedNamespaceGone
 	case !f.namespace.Contains(dir.Head.Object):

@@ -92,7 +92,7 @@ REMEDIES = {
     "WorkspaceNotFound": "Correct the name, or give a base or a size to create it, which also brings back its retained files; `kubectl get workspaces` lists them.",
     "WorkspaceConflict": "Omit the base to continue it, or choose another name. To give it the files of a fork, promote that fork.",
     "Terminating": "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover.",
-    "AdoptionNotAllowed": "Ask a cluster administrator to run `node-mounts retained allow` for the namespace, or to purge that data; or choose another name.",
+    "AdoptionNotAllowed": "Choose another name, or ask a cluster administrator, who can allow the adoption of an earlier namespace's data, or purge it. If another cluster still uses the store, this cluster needs a store of its own.",
     "RetainedDataConflict": "Use their base and policy to get them back, choose another name, or purge them; `node-mounts retained list` shows them.",
     "RetainedDataNotFound": "Restore the store from a backup; a MountSnapshot must then be created again. To start without the data, leave out the annotation.",
     "WorkspaceRefused": "Read the message for the cause; the workspace is unchanged.",

@@ -214,6 +214,7 @@ data:
   kind: Workspace
   namespace: default
   namespaceUID: a
+  cluster: a
   name: from-git
   storeID: a
   owner: {user: mallory, author: false, policy: default}
