@@ -74,8 +74,8 @@ func (m Mount) source() grant.Mount {
 
 // FromSnapshot is [Mount.Grant] for a mount whose source is the snapshot s, which must be ready.
 func (m Mount) FromSnapshot(s *MountSnapshot) grant.Mount {
-	if base := s.Status.Base; base != nil {
-		m.Git, m.Image, m.Empty = base.Git, base.Image, base.Empty
+	if base := s.EffectiveBase(); base != nil {
+		m.Git, m.Image, m.Empty = base.Git, base.ImageToPull(), base.Empty
 	}
 	g := m.Grant()
 	g.Snapshot = s.ContentRef()

@@ -11,6 +11,7 @@ const (
 	ConditionReady       = "Ready"
 	ConditionSaved       = "Saved"
 	ConditionChangesLost = "ChangesLost"
+	ConditionMountFailed = "MountFailed"
 	ConditionDamaged     = "Damaged"
 )
 

@@ -277,6 +277,10 @@ type RetainedWorkspaceSpec struct {
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
+	// imageDigest is the Workspace's status.imageDigest.
+	//
+	// +optional
+	ImageDigest Text `json:"imageDigest,omitempty"`
 	// snapshot is as in the Workspace. The MountSnapshot need not exist any more.
 	//
 	// +optional

@@ -23,6 +23,7 @@ import (
 // +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
+// +kubebuilder:validation:XValidation:rule=`!has(self.spec.image) || has(oldSelf.spec.image) && self.spec.image == oldSelf.spec.image || oldSelf.?status.?base.?image.hasValue() && oldSelf.status.base.image.reference.contains('@') && self.spec.image.reference.find('@.*') == oldSelf.status.base.image.reference.find('@.*')`,message="the base cannot change: to move it, write REPOSITORY@DIGEST with the digest in status.base.image",fieldPath=".spec.image"
 type MountSnapshot struct {
 	metav1.TypeMeta `json:",inline"`
 	// metadata is the standard object metadata.
@@ -91,6 +92,7 @@ type MountSnapshotList struct {
 // MountSnapshotSpec names the checkpoint to take a snapshot of.
 //
 // +kubebuilder:validation:XValidation:rule=`self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user))`,message="a snapshot is taken once: create another one"
+// +kubebuilder:validation:XValidation:rule=`!has(self.image) || !self.image.reference.contains('$(')`,message="must not have variables, because the base is the same in every Pod",fieldPath=".image"
 type MountSnapshotSpec struct {
 	Access `json:",inline"`
 
@@ -99,6 +101,11 @@ type MountSnapshotSpec struct {
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
 	// +required
 	Workspace *WorkspaceRef `json:"workspace,omitempty"`
+	// image is the digest of status.base.image under another repository, as when the registry has moved. New copies and
+	// workspaces pull it from there.
+	//
+	// +optional
+	Image *ImageSource `json:"image,omitempty"`
 	// ttlSeconds is how long after its creation the snapshot is deleted and purged. By default it is kept.
 	//
 	// +kubebuilder:validation:Minimum=1
@@ -224,10 +231,14 @@ type SnapshotBase struct {
 	//
 	// +optional
 	Stored bool `json:"stored,omitzero"`
-	// image is an image, with its digest.
+	// image is an image. Once a node has mounted it, its repository is the one that has served the digest.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
+	// movedTo is the reference that the next mount pulls, if that is not the one in image.
+	//
+	// +optional
+	MovedTo Text `json:"movedTo,omitempty"`
 	// empty is the base of a scratch directory.
 	//
 	// +optional

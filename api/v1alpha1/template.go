@@ -3,6 +3,7 @@ package v1alpha1
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"k8s.io/apimachinery/pkg/api/resource"
 )
@@ -18,7 +19,8 @@ const UnresolvedCommit = "0000000000000000000000000000000000000000"
 // that name and owner, the Workspace gets the base of that data, and so adopts it.
 //
 // An existing one is continued if it has the template's base, or the template has none. It gets a larger size, the
-// saveIntervalSeconds, the idleTTLSeconds, the history and the base's secretName.
+// saveIntervalSeconds, the idleTTLSeconds, the history and the base's secretName. The same commit or digest is the same
+// base under any URL or repository, and the Workspace gets the template's.
 //
 // One with another base is replaced if no node has ever opened it. Otherwise the reason is WorkspaceConflict.
 //
@@ -116,7 +118,7 @@ func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 	case t.Git != nil:
 		return s.Git != nil && t.continuesRepository(s)
 	case t.Image != nil:
-		return s.Image != nil && s.Image.Reference == t.Image.Reference
+		return s.Image != nil && !s.InheritsBase() && t.continuesImage(s.Image)
 	case t.Snapshot != nil:
 		return s.Snapshot != nil && s.Snapshot.Name == t.Snapshot.Name
 	case t.Empty != nil:
@@ -130,8 +132,17 @@ func (t *WorkspaceTemplate) continuesFork(existing ForkSource) bool {
 	return t.Fork.Workspace == existing.Workspace && t.Fork.Checkpoint == existing.Checkpoint && digestsAgree
 }
 
+func (t *WorkspaceTemplate) continuesImage(existing *ImageSource) bool {
+	if digest := t.Image.digest(); digest != "" {
+		return digest == existing.digest()
+	}
+	tagged, _, _ := strings.Cut(existing.Reference, "@")
+	return t.Image.Reference == tagged
+}
+
 func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
-	if t.Git.URL != s.Git.URL {
+	sameCommit := t.Git.Commit == s.Git.Commit
+	if t.Git.URL != s.Git.URL && !sameCommit {
 		return false
 	}
 	sameBranch := t.Git.Branch == "" || t.Git.Branch == s.Git.Branch
@@ -140,7 +151,7 @@ func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
 		return false
 	}
 	revision := cmp.Or(t.Revision, t.Git.Commit)
-	return t.Git.Commit == s.Git.Commit || slices.Contains([]string{"HEAD", s.Revision, s.Git.Branch}, revision)
+	return sameCommit || slices.Contains([]string{"HEAD", s.Revision, s.Git.Branch}, revision)
 }
 
 // Spec returns the spec of the Workspace that the template creates for a MountBinding with this access.

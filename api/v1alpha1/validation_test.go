@@ -44,6 +44,7 @@ func TestTheAPIServer(t *testing.T) {
 	t.Run("validates the other fields", s.validatesSpecs)
 	t.Run("defaults the status, and accepts the largest one", s.storesStatus)
 	t.Run("keeps a workspace's base, user and size", s.keepsWorkspaces)
+	t.Run("lets an image move, and keeps its digest", s.movesImages)
 	t.Run("stores only numbers that Go decodes at once", s.storesOnlyDecodableNumbers)
 }
 
@@ -398,6 +399,28 @@ func (s server) storesStatus(t *testing.T) {
 	} {
 		snapshot.Status.Base = v1alpha1.BaseOf(base, "keys")
 		snapshot = write[v1alpha1.MountSnapshot](t, putStatus("MountSnapshot", name, snapshot))
+	}
+}
+
+func (s server) movesImages(t *testing.T) {
+	digest, other := "sha256:"+strings.Repeat("a", 64), "sha256:"+strings.Repeat("b", 64)
+	for name, c := range map[string]struct{ kind, spec, status string }{
+		"tagged":   {"Workspace", `{image: {reference: "old:1"}}`, `{"imageDigest": "DIGEST"}`},
+		"unopened": {"Workspace", `{image: {reference: "old@` + digest + `"}}`, `{}`},
+		"fork":     {"Workspace", `{fork: {workspace: w, checkpoint: 1}}`, `{"imageDigest": "DIGEST"}`},
+		"snapshot": {"MountSnapshot", `{workspace: {name: w}}`, `{"base": {"summary": "old", "image": {"reference": "old@DIGEST"}}}`},
+	} {
+		patch := func(format, value string) *rest.Request {
+			return s.api.Patch(types.MergePatchType).AbsPath(path(c.kind), name).Body(fmt.Appendf(nil, format, value))
+		}
+		write[any](t, s.post(t, c.kind, name, parse[any](t, c.spec)))
+		write[any](t, patch(`{"status": %s}`, strings.ReplaceAll(c.status, "DIGEST", digest)).Suffix("status"))
+		for reference, allowed := range map[string]bool{"new@" + digest: true, "new:1@" + digest: true, "new:1": false, "old@" + other: false} {
+			err := patch(`{"spec": {"image": {"reference": %q}}}`, reference).Param("dryRun", "All").Do(t.Context()).Error()
+			if (err == nil) != allowed || err != nil && !strings.Contains(err.Error(), "the base cannot change") {
+				t.Errorf("%s with %s: %v", name, reference, err)
+			}
+		}
 	}
 }
 

@@ -40,6 +40,7 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 // +kubebuilder:validation:XValidation:rule=`!has(self.spec.size) || has(oldSelf.spec.size) && oldSelf.spec.size == self.spec.size || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !self.status.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !quantity(self.spec.size).isLessThan(quantity(self.status.size))`,message="a workspace cannot shrink below status.size",fieldPath=".spec.size"
+// +kubebuilder:validation:XValidation:rule=`!has(self.spec.image) || self.spec.image.reference in [oldSelf.spec.?image.?reference.orValue(""), oldSelf.?status.?base.?image.?reference.orValue("")] || (oldSelf.?status.?imageDigest.hasValue() ? self.spec.image.reference.endsWith('@' + oldSelf.status.imageDigest) : has(oldSelf.spec.image) ? self.spec.image.reference.contains('@') && self.spec.image.reference.find('@.*') == oldSelf.spec.image.reference.find('@.*') : !oldSelf.?status.?base.hasValue())`,message="the base cannot change: to move it, write REPOSITORY@DIGEST with the digest in status.imageDigest; otherwise create another Workspace",fieldPath=".spec.image"
 type Workspace struct {
 	metav1.TypeMeta `json:",inline"`
 	// metadata is the standard object metadata.
@@ -109,7 +110,9 @@ func (w *Workspace) StoredBytes() int64 {
 // Resume is [Mount.Grant] for a mount whose source is the workspace w, which must be prepared. An image is as the
 // spec names it, without status.imageDigest.
 func (m Mount) Resume(w *Workspace) grant.Mount {
-	g := w.EffectiveSpec().Entry(m, &MountSnapshot{Status: MountSnapshotStatus{Base: w.Status.Base}})
+	spec := w.EffectiveSpec()
+	spec.Image = w.Spec.Image
+	g := spec.Entry(m, &MountSnapshot{Status: MountSnapshotStatus{Base: w.Status.Base.PulledFrom(spec.Image)}})
 	g.Size = cmp.Or(w.Status.Size, &resource.Quantity{}).Value()
 	g.Snapshot = w.Status.Snapshot.Ref
 	g.Workspace = w.Ref()
@@ -118,9 +121,9 @@ func (m Mount) Resume(w *Workspace) grant.Mount {
 	return g
 }
 
-// EffectiveSpec returns the spec with the checkout in status.git, if there is one.
+// EffectiveSpec returns the spec with the checkout in status.git and with status.imageDigest, if those are set.
 func (w *Workspace) EffectiveSpec() WorkspaceSpec {
-	spec := w.Spec
+	spec := w.Spec.WithImageDigest(w.Status.ImageDigest)
 	if adopted := w.Status.Git; adopted != nil && spec.Git != nil {
 		spec.Git = &GitSource{URL: spec.Git.URL, SecretName: spec.Git.SecretName, Commit: adopted.Commit, Branch: adopted.Branch, Depth: adopted.Depth}
 	}
@@ -175,8 +178,9 @@ type Text = string
 // shared and read-only, and does not count against the size. The policy must allow a writable copy of it, at creation
 // and at each mount. Only a secretName may have variables, which get the values of each mount.
 //
-// +kubebuilder:validation:AtMostOneOf=git;image;snapshot;fork
-// +kubebuilder:validation:XValidation:rule=`has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image) && has(self.snapshot) == has(oldSelf.snapshot) && has(self.fork) == has(oldSelf.fork)`,message="the base cannot change: create another Workspace"
+// +kubebuilder:validation:AtMostOneOf=git;snapshot;fork
+// +kubebuilder:validation:XValidation:rule=`!has(self.image) || !has(self.git) && (!has(self.snapshot) && !has(self.fork) || self.image.reference.contains('@'))`,message="a workspace has at most one base: beside snapshot or fork, image can only name their digest under another repository",fieldPath=".image"
+// +kubebuilder:validation:XValidation:rule=`has(self.git) == has(oldSelf.git) && (has(self.image) == has(oldSelf.image) || has(self.image) && (has(self.snapshot) || has(self.fork))) && has(self.snapshot) == has(oldSelf.snapshot) && has(self.fork) == has(oldSelf.fork)`,message="the base cannot change: create another Workspace"
 // +kubebuilder:validation:XValidation:rule=`(has(self.temporary) && self.temporary) == (has(oldSelf.temporary) && oldSelf.temporary)`,message="cannot change: to keep a temporary workspace, take a snapshot of it",fieldPath=".temporary"
 // +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: start another Workspace from a snapshot",fieldPath=".user"
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
@@ -196,9 +200,10 @@ type WorkspaceSpec struct {
 	//
 	// +optional
 	Revision Revision `json:"revision,omitempty"`
-	// image is an OCI image. The first mount pins its digest.
+	// image is an OCI image. The first mount pins its digest. The reference may change to that digest under another
+	// repository, as when the registry has moved: the next mount then pulls it from there. For that, it may also be set
+	// beside snapshot or fork.
 	//
-	// +kubebuilder:validation:XValidation:rule=`self.reference == oldSelf.reference`,message="the base cannot change: create another Workspace"
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
 	// snapshot is a MountSnapshot, which may be deleted once the workspace is ready.

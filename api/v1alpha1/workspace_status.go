@@ -12,7 +12,8 @@ import (
 type WorkspaceStatus struct {
 	// conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
 	// saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; after a
-	// takeover, ChangesLost; and Damaged while some stored data cannot be read.
+	// takeover, ChangesLost; Damaged while some stored data cannot be read; and MountFailed from a failed mount until the
+	// next successful one.
 	//
 	// +listType=map
 	// +listMapKey=type

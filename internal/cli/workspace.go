@@ -141,7 +141,12 @@ func (g *grantOptions) workspaceBinding(ctx context.Context, b *binder, m, base 
 	t := m.Workspace.Template
 	if existing != nil {
 		b.policies = withFirst(b.policies, existing.Spec.Policy)
-		keepsBase := t == nil || existing.Opened() || t.Continues(existing.Spec)
+		isContinued := t != nil && t.Continues(existing.EffectiveSpec())
+		if isContinued {
+			existing = existing.DeepCopy()
+			t.Relocate(&existing.Spec)
+		}
+		keepsBase := t == nil || existing.Opened() || isContinued
 		if existing.Prepared() && keepsBase {
 			return b.prepare(ctx, m, existing)
 		}

@@ -41,12 +41,14 @@ func TestTwoNodes(t *testing.T) {
 	if !soak.Enabled() { // thousands of requests follow each other
 		bucket.front.SetLatency(time.Millisecond)
 	}
+	c.values = append(c.values, "kinds.image.enabled=true", "holders.linger=1s")
 	c.installWithBucket(t, bucket)
 	run := c.runner(t)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
+	run("workspaces follow their image to another registry", imageMovesToAnotherRegistry)
 	run("workspaces and their forks equal their shadows", bucket.familiesEqualTheirShadows)
 	if !soak.Enabled() {
 		return

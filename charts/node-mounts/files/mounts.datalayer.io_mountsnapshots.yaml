@@ -93,6 +93,26 @@ spec:
                 required:
                 - name
                 type: object
+              image:
+                description: |-
+                  image is the digest of status.base.image under another repository, as when the registry has moved. New copies and
+                  workspaces pull it from there.
+                properties:
+                  reference:
+                    description: reference is [registry/]repository[:tag][@sha256:digest].
+                      The image is pulled with the Pod's imagePullSecrets.
+                    maxLength: 512
+                    minLength: 1
+                    type: string
+                required:
+                - reference
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .reference
+                  message: must be [registry/]repository[:tag][@sha256:digest], with
+                    a lower-case repository and without a scheme or credentials
+                  rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                    : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
               policy:
                 default: default
                 description: |-
@@ -166,6 +186,10 @@ spec:
             - message: 'a snapshot is taken once: create another one'
               rule: 'self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user)
                 && self.user == oldSelf.user : !has(oldSelf.user))'
+            - fieldPath: .image
+              message: must not have variables, because the base is the same in every
+                Pod
+              rule: '!has(self.image) || !self.image.reference.contains(''$('')'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
@@ -274,7 +298,8 @@ spec:
                         && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                         -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                   image:
-                    description: image is an image, with its digest.
+                    description: image is an image. Once a node has mounted it, its
+                      repository is the one that has served the digest.
                     properties:
                       reference:
                         description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -291,6 +316,12 @@ spec:
                         with a lower-case repository and without a scheme or credentials
                       rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  movedTo:
+                    description: movedTo is the reference that the next mount pulls,
+                      if that is not the one in image.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                   stored:
                     description: stored is true if the store has the files of git.
                       A mount then needs neither the Git server nor a Secret.
@@ -444,6 +475,13 @@ spec:
         required:
         - spec
         type: object
+        x-kubernetes-validations:
+        - fieldPath: .spec.image
+          message: 'the base cannot change: to move it, write REPOSITORY@DIGEST with
+            the digest in status.base.image'
+          rule: '!has(self.spec.image) || has(oldSelf.spec.image) && self.spec.image
+            == oldSelf.spec.image || oldSelf.?status.?base.?image.hasValue() && oldSelf.status.base.image.reference.contains(''@'')
+            && self.spec.image.reference.find(''@.*'') == oldSelf.status.base.image.reference.find(''@.*'')'
     served: true
     storage: true
     subresources:

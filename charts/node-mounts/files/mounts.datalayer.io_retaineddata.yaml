@@ -337,6 +337,11 @@ spec:
                         with a lower-case repository and without a scheme or credentials
                       rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  imageDigest:
+                    description: imageDigest is the Workspace's status.imageDigest.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                   revision:
                     description: revision is as in the Workspace.
                     maxLength: 256

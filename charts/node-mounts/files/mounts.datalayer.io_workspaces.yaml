@@ -374,7 +374,10 @@ spec:
                 minimum: 1
                 type: integer
               image:
-                description: image is an OCI image. The first mount pins its digest.
+                description: |-
+                  image is an OCI image. The first mount pins its digest. The reference may change to that digest under another
+                  repository, as when the registry has moved: the next mount then pulls it from there. For that, it may also be set
+                  beside snapshot or fork.
                 properties:
                   reference:
                     description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -386,8 +389,6 @@ spec:
                 - reference
                 type: object
                 x-kubernetes-validations:
-                - message: 'the base cannot change: create another Workspace'
-                  rule: self.reference == oldSelf.reference
                 - fieldPath: .reference
                   message: must be [registry/]repository[:tag][@sha256:digest], with
                     a lower-case repository and without a scheme or credentials
@@ -579,10 +580,15 @@ spec:
                 type: string
             type: object
             x-kubernetes-validations:
+            - fieldPath: .image
+              message: 'a workspace has at most one base: beside snapshot or fork,
+                image can only name their digest under another repository'
+              rule: '!has(self.image) || !has(self.git) && (!has(self.snapshot) &&
+                !has(self.fork) || self.image.reference.contains(''@''))'
             - message: 'the base cannot change: create another Workspace'
-              rule: has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image)
-                && has(self.snapshot) == has(oldSelf.snapshot) && has(self.fork) ==
-                has(oldSelf.fork)
+              rule: has(self.git) == has(oldSelf.git) && (has(self.image) == has(oldSelf.image)
+                || has(self.image) && (has(self.snapshot) || has(self.fork))) && has(self.snapshot)
+                == has(oldSelf.snapshot) && has(self.fork) == has(oldSelf.fork)
             - fieldPath: .temporary
               message: 'cannot change: to keep a temporary workspace, take a snapshot
                 of it'
@@ -600,9 +606,8 @@ spec:
               message: cannot be withdrawn
               rule: '!has(oldSelf.abandon) || has(self.abandon) && self.abandon ==
                 oldSelf.abandon'
-            - message: at most one of the fields in [git image snapshot fork] may
-                be set
-              rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)+(has(self.fork)?1:0)
+            - message: at most one of the fields in [git snapshot fork] may be set
+              rule: (has(self.git)?1:0)+(has(self.snapshot)?1:0)+(has(self.fork)?1:0)
                 <= 1
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
@@ -715,7 +720,8 @@ spec:
                         && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                         -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                   image:
-                    description: image is an image, with its digest.
+                    description: image is an image. Once a node has mounted it, its
+                      repository is the one that has served the digest.
                     properties:
                       reference:
                         description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -732,6 +738,12 @@ spec:
                         with a lower-case repository and without a scheme or credentials
                       rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  movedTo:
+                    description: movedTo is the reference that the next mount pulls,
+                      if that is not the one in image.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                   stored:
                     description: stored is true if the store has the files of git.
                       A mount then needs neither the Git server nor a Secret.
@@ -829,7 +841,8 @@ spec:
                 description: |-
                   conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
                   saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; after a
-                  takeover, ChangesLost; and Damaged while some stored data cannot be read.
+                  takeover, ChangesLost; Damaged while some stored data cannot be read; and MountFailed from a failed mount until the
+                  next successful one.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -1540,6 +1553,15 @@ spec:
             == self.spec.size || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
             || !self.status.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
             || !quantity(self.spec.size).isLessThan(quantity(self.status.size))'
+        - fieldPath: .spec.image
+          message: 'the base cannot change: to move it, write REPOSITORY@DIGEST with
+            the digest in status.imageDigest; otherwise create another Workspace'
+          rule: '!has(self.spec.image) || self.spec.image.reference in [oldSelf.spec.?image.?reference.orValue(""),
+            oldSelf.?status.?base.?image.?reference.orValue("")] || (oldSelf.?status.?imageDigest.hasValue()
+            ? self.spec.image.reference.endsWith(''@'' + oldSelf.status.imageDigest)
+            : has(oldSelf.spec.image) ? self.spec.image.reference.contains(''@'')
+            && self.spec.image.reference.find(''@.*'') == oldSelf.spec.image.reference.find(''@.*'')
+            : !oldSelf.?status.?base.hasValue())'
     selectableFields:
     - jsonPath: .spec.user
     - jsonPath: .spec.author.name

@@ -25,6 +25,8 @@ type mountSpec struct {
 	object   *v1alpha1.MountBinding
 	optional bool   // true for an attachment: a Pod is ready without it
 	request  string // see grant.Mount.Request
+	// mustRelocate is true if the Pod may not keep the location from which it has mounted a base that has moved since.
+	mustRelocate bool
 
 	permission permission // of object
 	admission             // set by admit

@@ -16,7 +16,16 @@ import (
 // one. A mistyped name thus does not take the files from a running application.
 func (s *shared) admitOrKeep(pod *corev1.Pod, spec mountSpec, discards grant.Discards) mountSpec {
 	spec.admission = s.admit(pod, spec, discards)
-	if spec.refusal == nil || spec.Workspace == nil {
+	startsFromStore := spec.Workspace != nil || spec.Snapshot != nil
+	if spec.refusal == nil || !startsFromStore {
+		return spec
+	}
+	relocated := spec
+	relocated.mustRelocate = true // the policy may allow only the new location of the base
+	if relocated.admission = s.admit(pod, relocated, discards); relocated.refusal == nil {
+		return relocated
+	}
+	if spec.Workspace == nil {
 		return spec
 	}
 	mounted := s.mountedWorkspace(pod, spec)

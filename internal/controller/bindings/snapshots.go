@@ -31,7 +31,7 @@ func newSnapshotRecord(m desiredMount) snapshotRecord {
 		ObjectMeta: metav1.ObjectMeta{Name: s.Name},
 		Spec:       v1alpha1.MountSnapshotSpec{Access: owner},
 		Status: v1alpha1.MountSnapshotStatus{
-			StoreID: s.Status.StoreID, Base: s.Status.Base, Digest: s.Status.Digest, CopySize: s.Status.CopySize, DiskBytes: s.Status.DiskBytes,
+			StoreID: s.Status.StoreID, Base: s.EffectiveBase(), Digest: s.Status.Digest, CopySize: s.Status.CopySize, DiskBytes: s.Status.DiskBytes,
 		},
 	}}
 }
@@ -70,7 +70,11 @@ func (s *shared) mayHaveCopy(pod *corev1.Pod, record snapshotRecord, discards gr
 func (s *shared) snapshotsAfter(pod *corev1.Pod, desired []desiredMount, entries []grant.Mount) []snapshotRecord {
 	records := s.snapshotsOf(pod)
 	for _, m := range desired {
-		recorded := slices.ContainsFunc(records, func(record snapshotRecord) bool { return record.describes(m.Mount) })
+		recorded := slices.ContainsFunc(records, func(record snapshotRecord) bool {
+			image := record.Snapshot.Status.Base.ImageToPull()
+			hasMoved := image != nil && image.Reference != m.Source
+			return record.describes(m.Mount) && !hasMoved
+		})
 		if m.spec.snapshot != nil && !recorded && containsMount(entries, m.Mount) {
 			records = slices.DeleteFunc(records, m.spec.matches)
 			records = append(records, newSnapshotRecord(m))
@@ -92,6 +96,13 @@ func (s *shared) findSnapshot(pod *corev1.Pod, spec mountSpec, discards grant.Di
 	for _, record := range s.snapshotsOf(pod) {
 		if !spec.matches(record) {
 			continue
+		}
+		// The image may have moved. The node finds the copy by its digest, so the changes are kept.
+		status, _ := s.agentStatus(pod)
+		isSameSnapshot := named.refusal == nil && named.snapshot.ContentRef() == record.Snapshot.ContentRef()
+		needsNewLocation := spec.mustRelocate || hasFailedToMount(status, spec.Target)
+		if isSameSnapshot && needsNewLocation {
+			return named
 		}
 		if named.refusal != nil || s.mayHaveCopy(pod, record, discards) {
 			return admission{snapshot: record.Snapshot}

@@ -26,7 +26,7 @@ func (s *shared) continuedSpec(t template) *v1alpha1.WorkspaceSpec {
 	for _, o := range s.retained.Find(t.object.Namespace, t.name) {
 		data := o.(*v1alpha1.RetainedData).Data
 		spec := data.Workspace.Spec(t.object.Spec.Access)
-		if data.Owner.Is(t.object.Spec.Access) && t.Continues(spec) {
+		if data.Owner.Is(t.object.Spec.Access) && t.Continues(spec.WithImageDigest(data.Workspace.ImageDigest)) {
 			return &spec
 		}
 	}
@@ -58,8 +58,9 @@ func (s *shared) newSpec(t template) v1alpha1.WorkspaceSpec {
 	return *spec
 }
 
-// applySettings gives a spec that the template continues the template's save interval, TTL, history and Secret.
+// applySettings gives a spec that the template continues the template's save interval, TTL, history, location and Secret.
 func (t template) applySettings(spec *v1alpha1.WorkspaceSpec) {
+	t.Relocate(spec)
 	spec.SaveIntervalSeconds = cmp.Or(t.SaveIntervalSeconds, spec.SaveIntervalSeconds)
 	spec.IdleTTLSeconds = cmp.Or(t.IdleTTLSeconds, spec.IdleTTLSeconds)
 	spec.History = t.History.Or(spec.History)

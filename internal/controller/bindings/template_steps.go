@@ -88,6 +88,9 @@ func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
 		if err := t.checkOwner(w); err != nil {
 			return err
 		}
+		if t.mayPrecedeMove(w) {
+			return nil
+		}
 		return t.conflictWith(w)
 	case t.awaitsBudget(w):
 		return refusalOrWait(w, "to get its history budget")
@@ -99,6 +102,14 @@ func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
 	return refusalOrWait(w, "to grow")
 }
 
+// mayPrecedeMove reports whether an applied template names a tag, and w has been given a digest since. That is how its
+// owner moves the image, which must also help a MountBinding that is waiting for the old registry.
+func (t template) mayPrecedeMove(w *v1alpha1.Workspace) bool {
+	namesTag := t.Image != nil && grant.ImageDigest(t.Image.Reference) == ""
+	namesDigest := w.Spec.Image != nil && grant.ImageDigest(w.Spec.Image.Reference) != ""
+	return namesTag && namesDigest && w.Opened() && t.Temporary == w.Spec.IsTemporary()
+}
+
 // awaitsBudget reports whether the template has given w a history budget that the workspace controller has not accepted.
 func (t template) awaitsBudget(w *v1alpha1.Workspace) bool {
 	budget := t.History.BudgetBytes()
@@ -108,7 +119,7 @@ func (t template) awaitsBudget(w *v1alpha1.Workspace) bool {
 }
 
 // correctsDetail reports whether the template, which continues w, differs from the one that created w in a way that may
-// have kept a node from opening it: a size did not fit, or a commit is gone from the server after a forced push.
+// have kept a node from opening it: a size did not fit, a digest was wrong, or a forced push has removed a commit.
 func (t template) correctsDetail(w *v1alpha1.Workspace) bool {
 	describesBase := t.HasBase() || w.Spec.StartsEmpty()
 	if !w.Spec.FromTemplate || !describesBase {
@@ -116,7 +127,8 @@ func (t template) correctsDetail(w *v1alpha1.Workspace) bool {
 	}
 	isSmaller := t.Size != nil && isLarger(w.Status.Size, t.Size)
 	hasOtherCommit := t.Git != nil && t.Git.Commit != w.Spec.Git.Commit
-	return isSmaller || hasOtherCommit
+	hasOtherImage := t.Image != nil && *t.Image != *w.Spec.Image
+	return isSmaller || hasOtherCommit || hasOtherImage
 }
 
 // updatedSpec returns the spec of w, which the template continues, with the template's settings.
@@ -229,7 +241,11 @@ func (s *shared) checkUpdate(t template, w *v1alpha1.Workspace) error {
 	if t.History.BudgetBytes() <= w.Status.HistoryBytes {
 		t.History.Budget = nil
 	}
-	return s.checkPolicy(t, w)
+	updated := *w
+	if t.Relocate(&updated.Spec) {
+		updated.Status.Base = nil // the policy need not allow the old location any more
+	}
+	return s.checkPolicy(t, &updated)
 }
 
 // checkOwner returns a problem unless admission would let the writer of the MountBinding change and delete w. A rule's
@@ -311,8 +327,8 @@ func (t template) conflictWith(w *v1alpha1.Workspace) error {
 	switch {
 	case w.Spec.Git != nil:
 		base = w.Spec.Git.URL + "@" + w.EffectiveSpec().Git.Commit
-	case w.Spec.Image != nil:
-		base = w.Spec.Image.Reference
+	case w.Spec.Image != nil && !w.Spec.InheritsBase():
+		base = w.EffectiveSpec().Image.Reference
 	case w.Spec.Fork != nil:
 		base = fmt.Sprintf("the checkpoint %d of the workspace %s", w.Spec.Fork.Checkpoint, w.Spec.Fork.Workspace)
 	case w.Spec.Snapshot != nil:

@@ -57,12 +57,38 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 		m.MinRecord = granted.MinRecord
 	}
 	a := admission{workspace: w, unmetTemplate: unmet}
-	// The Pod that has resolved the tag keeps it, because another source would be a remount, unless the tag has moved.
-	keepsTag := isGranted && granted.Source == m.Source && status.Failed[spec.Target] != grant.CodeMountFailed
-	if w.Status.ImageDigest != "" && grant.ImageDigest(m.Source) == "" && !keepsTag {
+	// Another source would be a remount. So a Pod keeps the tag that it has resolved, and the old location of a base that
+	// has moved, unless its mount fails.
+	keepsSource := isGranted && !spec.mustRelocate && !hasFailedToMount(status, spec.Target)
+	switch {
+	case keepsSource && granted.Source != m.Source:
+		m.Source, a.pin = splitPin(w, granted.Source)
+		m.Secret = originalOf(pod, granted)
+	case !keepsSource && w.Status.ImageDigest != "" && grant.ImageDigest(m.Source) == "":
 		a.pin = "@" + w.Status.ImageDigest
 	}
 	return m, a
+}
+
+// hasFailedToMount reports whether the agent shows a failure for a target at which no copy is mounted.
+func hasFailedToMount(status grant.Status, target string) bool {
+	isMounted := slices.ContainsFunc(status.Copies, func(c grant.Copy) bool { return c.Mounted && c.Target == target })
+	return status.Failed[target] != "" && !isMounted
+}
+
+// splitPin splits a granted source into the reference that the policy has allowed, and the admission's pin.
+func splitPin(w *v1alpha1.Workspace, granted string) (source, pin string) {
+	pin = "@" + w.Status.ImageDigest
+	images := []*v1alpha1.ImageSource{w.Spec.Image}
+	if w.Status.Base != nil {
+		images = append(images, w.Status.Base.Image)
+	}
+	for _, image := range images {
+		if image != nil && image.Reference+pin == granted {
+			return image.Reference, pin
+		}
+	}
+	return granted, ""
 }
 
 // grantedWorkspace returns the Pod's entry with the target, the user and the workspace's name of spec, or the zero value.

@@ -328,5 +328,38 @@ func TestAWorkspaceNeedsItsSecretOnlyUntilTheBaseOfItsURLIsStored(t *testing.T) 
 
 	w.Spec.Git.URL += "-moved"
 	f.expectGrant(pod, "app")
+	f.expectReady(o, metav1.ConditionTrue, v1alpha1.ReasonMounted, "")
+	pod, o = f.bindWorkspace("next", "ada")
+	f.expectCopy(pod, "token", "")
+	f.expectGrant(pod, "app")
 	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonSecretRefused, "does not exist")
+}
+
+func TestAPodKeepsTheRepositoryThatItHasMountedWhileThePolicyAllowsIt(t *testing.T) {
+	const tag = "old.example/app:v1"
+	digest := "sha256:" + strings.Repeat("a", 64)
+	pinned, moved := tag+"@"+digest, "new.example/app@"+digest
+	f := newFixture(t)
+	expectSource := func(pod *corev1.Pod, want string) {
+		t.Helper()
+		if f.expectGrant(pod, "app"); f.grantOf(pod).Mounts[0].Source != want {
+			t.Errorf("%s has %+v, want %s", pod.Name, f.grantOf(pod).Mounts, want)
+		}
+	}
+	f.allow(v1alpha1.Rule{Image: &v1alpha1.ImageRule{Reference: tag}})
+	w := f.reportWorkspace()
+	w.Spec.Image = &v1alpha1.ImageSource{Reference: tag}
+	w.Status.Base = &v1alpha1.SnapshotBase{Image: w.Spec.Image}
+	w.Status.ImageDigest = digest
+	running, _ := f.bindWorkspace("running", "ada")
+	expectSource(running, pinned)
+
+	w.Spec.Image = &v1alpha1.ImageSource{Reference: moved}
+	expectSource(running, pinned)
+	later, o := f.bindWorkspace("later", "ada")
+	f.expectRefused(later, o, v1alpha1.ReasonPolicyDenied, "new.example")
+
+	f.allow(v1alpha1.Rule{Image: &v1alpha1.ImageRule{Reference: "new.example/app"}})
+	expectSource(running, moved)
+	expectSource(later, moved)
 }

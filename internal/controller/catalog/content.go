@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"fmt"
+	"slices"
 
 	"k8s.io/apimachinery/pkg/api/resource"
 
@@ -14,7 +15,8 @@ import (
 // This file converts between what a record and what an API object show about a directory's content.
 
 // RetainedSpec returns the base and the size from the spec of the workspace that a record describes.
-func RetainedSpec(stored records.Object) *v1alpha1.RetainedWorkspaceSpec {
+func RetainedSpec(head records.Record) *v1alpha1.RetainedWorkspaceSpec {
+	stored := head.Object
 	spec := &v1alpha1.RetainedWorkspaceSpec{Revision: stored.Origin.Revision, Size: resource.NewQuantity(stored.Size, resource.BinarySI), Temporary: stored.Temporary}
 	if origin := stored.Origin.Fork; origin.ID != "" {
 		spec.Fork = &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: origin.Checkpoint, Digest: origin.Root.String()}
@@ -26,10 +28,18 @@ func RetainedSpec(stored records.Object) *v1alpha1.RetainedWorkspaceSpec {
 	}
 	base := v1alpha1.BaseOf(stored.Origin.Base, stored.Origin.Secret)
 	spec.Git, spec.Image = base.Git, base.Image
+	spec.ImageDigest = grant.ImageDigest(head.Base.Source)
 	if spec.Git != nil {
 		spec.Git.Branch = stored.Origin.Branch
 	}
 	return spec
+}
+
+// SameRepository reports whether two image references differ only in their spelling, tag or digest.
+func SameRepository(a, b string) bool {
+	first, _ := grant.SplitImage(a)
+	second, _ := grant.SplitImage(b)
+	return slices.Equal(first, second)
 }
 
 // DescribeOrigin names a base for a user.

@@ -109,7 +109,7 @@ func describe(dir catalog.Directory) v1alpha1.RetainedDirectory {
 	}
 	data.Base = catalog.DescribeOrigin(stored.Origin)
 	if stored.Kind == records.KindWorkspace && !dir.IsDiscarded() {
-		data.Workspace = catalog.RetainedSpec(stored)
+		data.Workspace = catalog.RetainedSpec(dir.Head)
 		if keepsDefault := dir.Head.Keep.Effective() == (records.Keep{}).Effective(); !keepsDefault {
 			data.Workspace.History = catalog.HistoryOf(dir.Head.Keep)
 		}

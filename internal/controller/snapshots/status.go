@@ -35,6 +35,9 @@ func setContent(s *v1alpha1.MountSnapshot, head records.Record) {
 		origin.Secret = ""
 	}
 	s.Status.Base = v1alpha1.BaseOf(base, origin.Secret)
+	if s.Status.Base.Image != nil && !catalog.SameRepository(base.Source, origin.Base.Source) {
+		s.Status.Base.MovedTo = origin.Base.Source
+	}
 	s.Status.Base.Stored = head.Git.Exists()
 	s.Status.DiskBytes = head.Newest().DiskBytes
 	if head.Object.Size > 0 {

@@ -1,7 +1,6 @@
 package snapshots
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,8 +48,8 @@ func (r *Reconciler) take(ctx context.Context, s *v1alpha1.MountSnapshot) error 
 		return err
 	}
 	entry := v1alpha1.Mount{}.Resume(w)
-	if entry.Kind == grant.KindImage { // the record names its digest
-		entry.Source = cmp.Or(from.history.Base.Source, entry.Source)
+	if digest := grant.ImageDigest(from.history.Base.Source); digest != "" {
+		entry.Source = grant.PinImage(entry.Source, digest)
 	}
 	s.Status.Base = v1alpha1.BaseOf(entry.Base(), entry.Secret)
 	s.Status.CopySize = w.Status.Size

@@ -30,7 +30,7 @@ func (r *reconciler) adopt(ctx context.Context, w *v1alpha1.Workspace, dir catal
 		return head, access.Problemf(v1alpha1.ReasonRetainedDataConflict,
 			"an earlier Workspace of this name has left retained data: set temporary to %t to get it back, choose another name, or purge it with `node-mounts retained purge %s -n %s`", isTemporary, w.Name, w.Namespace)
 	}
-	if !continuesBase(w.Spec, catalog.RetainedSpec(dir.Head.Object)) {
+	if !continuesBase(w.Spec, catalog.RetainedSpec(dir.Head)) {
 		return head, access.Problemf(v1alpha1.ReasonRetainedDataConflict,
 			"the retained data of an earlier Workspace of this name has another base, %s: use that base to get it back, choose another name, or purge it with `node-mounts retained purge %s -n %s`",
 			catalog.DescribeOrigin(dir.Head.Object.Origin), w.Name, w.Namespace)
@@ -47,21 +47,22 @@ func (r *reconciler) adopt(ctx context.Context, w *v1alpha1.Workspace, dir catal
 		return head, err
 	}
 	setGitBase(&w.Status, head, r.GitCheckoutSize)
+	setImageBase(w, head)
 	inheritResults(w, head)
 	return head, nil
 }
 
 // continuesBase reports whether a spec continues retained data. The rule is that of a template, so a revision may have
-// moved. As in an update, the same commit may come from another URL.
+// moved, and the same commit or digest may come from another location.
 func continuesBase(spec v1alpha1.WorkspaceSpec, retained *v1alpha1.RetainedWorkspaceSpec) bool {
-	template := v1alpha1.WorkspaceTemplate{Git: spec.Git.DeepCopy(), Revision: spec.Revision, Image: spec.Image, Snapshot: spec.Snapshot, Fork: spec.Fork, Temporary: spec.Temporary}
+	template := v1alpha1.WorkspaceTemplate{Git: spec.Git, Revision: spec.Revision, Image: spec.Image, Snapshot: spec.Snapshot, Fork: spec.Fork, Temporary: spec.Temporary}
 	if spec.StartsEmpty() {
 		template.Empty = &v1alpha1.EmptySource{}
 	}
-	if spec.Git != nil && retained.Git != nil && spec.Git.Commit == retained.Git.Commit {
-		template.Git.URL = retained.Git.URL
+	if spec.InheritsBase() {
+		template.Image = nil // it is only a location
 	}
-	return template.Continues(retained.Spec(spec.Access))
+	return template.Continues(retained.Spec(spec.Access).WithImageDigest(retained.ImageDigest))
 }
 
 // setAdoptedContent sets the directory, the size and the base in the status. The base keeps the URL of the spec for the
@@ -73,7 +74,7 @@ func setAdoptedContent(w *v1alpha1.Workspace, dir catalog.Directory) {
 	status.Size = resource.NewQuantity(head.Object.Size, resource.BinarySI)
 	status.HistoryBytes = statusNumber(catalog.HistoryBytes(head))
 	status.Base = v1alpha1.BaseOf(origin.Base, origin.Secret)
-	if git := catalog.RetainedSpec(head.Object).Git; git != nil && !isSameCheckout(*git, *w.Spec.Git) {
+	if git := catalog.RetainedSpec(head).Git; git != nil && !isSameCheckout(*git, *w.Spec.Git) {
 		status.Git = git
 	}
 	if origin.Snapshot != "" {

@@ -43,7 +43,8 @@ func workspacesOf(o client.Object) (names []string) {
 
 func joinWorkspacesOf(o client.Object) string { return strings.Join(workspacesOf(o), " ") }
 
-// bindingResource caches of each MountBinding only the names of its workspaces, and indexes it by them.
+// bindingResource caches of each MountBinding only the names of its workspaces and their failures, and indexes it by
+// those names.
 func bindingResource() informers.Resource {
 	resource := informers.Custom("mountbindings", &v1alpha1.MountBinding{})
 	resource.Transform = func(o any) (any, error) {
@@ -52,8 +53,16 @@ func bindingResource() informers.Resource {
 			return o, nil
 		}
 		stripped := &v1alpha1.MountBinding{ObjectMeta: catalog.MinimalMetadata(binding)}
-		for _, name := range workspacesOf(binding) {
-			stripped.Spec.Mounts = append(stripped.Spec.Mounts, v1alpha1.Mount{Workspace: &v1alpha1.WorkspaceSource{Name: name}})
+		for _, m := range binding.Spec.Mounts {
+			if m.Workspace == nil {
+				continue
+			}
+			stripped.Spec.Mounts = append(stripped.Spec.Mounts, v1alpha1.Mount{Target: m.Target, Workspace: &v1alpha1.WorkspaceSource{Name: m.Workspace.Name}})
+			isCurrent := binding.ReadyCondition().Reason != v1alpha1.ReasonWaitingForController
+			if failure, hasFailed := failureAt(binding, m.Target); hasFailed && isCurrent {
+				stripped.Spec.Access = binding.Spec.Access
+				stripped.Status.Mounts = append(stripped.Status.Mounts, failure)
+			}
 		}
 		return stripped, nil
 	}

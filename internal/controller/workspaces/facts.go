@@ -58,6 +58,9 @@ type facts struct {
 	dependent string
 	isPastTTL bool
 
+	// failedMount is the zero value unless a MountBinding of the owner cannot mount the workspace.
+	failedMount v1alpha1.MountStatus
+
 	// outcomes contains the error of each action that this reconcile has attempted.
 	outcomes map[action]error
 }
@@ -66,6 +69,7 @@ type facts struct {
 func (r *reconciler) readFacts(ctx context.Context, w *v1alpha1.Workspace, created records.Record) (facts, error) {
 	f := facts{gitCheckoutSize: r.GitCheckoutSize, outcomes: map[action]error{}}
 	f.store = v1alpha1.StoreReference{Name: r.StoreName, Generation: r.StoreGeneration}
+	f.failedMount = r.findFailedMount(w)
 	// The Pod is read first, so that the head contains every commit that its agent has reported.
 	pod, err := r.GetPod(ctx, w.Namespace, w.Status.PodName)
 	if err != nil {
@@ -198,6 +202,8 @@ type writerPod struct {
 	target string
 	// keepsMount is true while the workspace is granted, and the Pod is not being deleted. Otherwise the final save is to come.
 	keepsMount bool
+	// isMounted is true if the ready annotation lists the writer's copy as mounted.
+	isMounted bool
 	// isUnwatched is true if the Pod has lost the gateway label, so that its changes cause no event.
 	isUnwatched bool
 	// hasReport is true if the agent reports on the writer's copy. showsCopy is also true just after the mount, when only
@@ -222,8 +228,8 @@ func (r *reconciler) describePod(pod *corev1.Pod, workspace, writer string) writ
 	found.request = grant.DecodeSaveRequests(pod.Annotations[r.Names.SaveRequests])[writer]
 	found.report, found.hasReport = grant.DecodeWorkspaceReports(pod.Annotations[r.Names.WorkspaceReports])[writer]
 	ready, _ := grant.DecodeStatus(pod.Annotations[r.Names.Ready]) // an unreadable one lists nothing
-	isMounted := slices.ContainsFunc(ready.Copies, func(copied grant.Copy) bool { return copied.ID == writer && copied.Mounted })
-	wasJustMounted := isMounted && found.keepsMount
+	found.isMounted = slices.ContainsFunc(ready.Copies, func(copied grant.Copy) bool { return copied.ID == writer && copied.Mounted })
+	wasJustMounted := found.isMounted && found.keepsMount
 	found.showsCopy = found.hasReport || wasJustMounted
 	return found
 }

@@ -75,6 +75,9 @@ func (r *reconciler) createFork(ctx context.Context, w *v1alpha1.Workspace, dir 
 	if err := checkBaseIsStored(origin); err != nil {
 		return records.Record{}, err
 	}
+	if err := checkInheritedImage(w, origin.head.Base); err != nil {
+		return records.Record{}, err
+	}
 	inheritBase(w, origin)
 	size := cmp.Or(w.Spec.Size, origin.object.Status.Size)
 	if origin.head.IsFork() && size.Cmp(*origin.object.Status.Size) < 0 { // it starts with the changes of its origin
@@ -119,7 +122,7 @@ func checkBaseIsStored(origin relative) error {
 // inheritBase gives a fork the base and the base snapshot of its origin, for its grants and for the policy. Only the parent
 // is charged for storing them.
 func inheritBase(w *v1alpha1.Workspace, origin relative) {
-	w.Status.Base = origin.object.Status.Base // an image keeps the tag that the policy knows
+	w.Status.Base = origin.object.Status.Base.PulledFrom(origin.object.Spec.Image) // an image keeps the tag that the policy knows
 	if origin.head.Base.Kind == grant.KindGit {
 		w.Status.Base = v1alpha1.BaseOf(origin.head.Base, "")
 		w.Status.Base.Stored = true

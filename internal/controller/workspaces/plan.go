@@ -84,7 +84,7 @@ func (p *planner) steps() []func() {
 		p.setDamaged, p.setSaved, p.setChangesLost, p.setDropped, p.setTakeover,
 		p.planUnpins, p.planResize, p.planPins, // in this order, so that each makes room for the next
 		p.planSave, p.planHistory, p.planWriterRequest,
-		p.planLifecycle, p.planPolls, p.conclude,
+		p.planLifecycle, p.setMountFailed, p.planPolls, p.conclude,
 	}
 }
 
@@ -143,6 +143,9 @@ func withSettings(head records.Record, w *v1alpha1.Workspace) records.Record {
 	if git := w.Spec.Git; git != nil {
 		head.Object.Origin.Base.Source = git.URL
 		head.Object.Origin.Secret = git.SecretName
+	}
+	if image := w.Status.Base.PulledFrom(w.Spec.Image).ImageToPull(); image != nil {
+		head.Object.Origin.Base.Source = image.Reference
 	}
 	if keep := catalog.KeepOf(w.Spec.History); keep != head.Keep.Effective() {
 		head.Keep = keep
@@ -261,6 +264,8 @@ func (p *planner) conclude() {
 		p.setCondition(v1alpha1.ConditionReady, metav1.ConditionFalse, problem.Reason, problem.Message)
 	case p.retryErr != nil:
 		p.setCondition(v1alpha1.ConditionReady, metav1.ConditionFalse, v1alpha1.ReasonInProgress, "retrying after an error: "+p.retryErr.Error())
+	case p.isMountFailing():
+		p.setCondition(v1alpha1.ConditionReady, metav1.ConditionFalse, p.failedMount.Reason, p.describeFailedMount())
 	case w.Status.Writer != "":
 		p.setCondition(v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonMounted, describeWriter(w)+" has the workspace")
 	default:
@@ -280,7 +285,8 @@ func (p *planner) nextReconcile() time.Duration {
 	ready := p.w.ReadyCondition()
 	saved := savedCondition(p.w)
 	waitsForWriter := ready.Reason == v1alpha1.ReasonTerminating && p.w.Status.Writer != ""
-	isBlocked := ready.Status != metav1.ConditionTrue && !waitsForWriter
+	waitsForMount := ready.Reason == p.failedMount.Reason // its MountBinding causes an event
+	isBlocked := ready.Status != metav1.ConditionTrue && !waitsForWriter && !waitsForMount
 	blockedFor := p.now.Sub(ready.LastTransitionTime.Time)
 	switch {
 	case isBlocked && v1alpha1.Explain(ready.Reason).State == v1alpha1.MountPending:

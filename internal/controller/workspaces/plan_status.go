@@ -63,9 +63,7 @@ func (p *planner) copyHead() {
 	if head.Snapshot.Exists() { // without the Git base, which the snapshot's size includes
 		status.Snapshot.Bytes = pack.TotalSize(head.Snapshot.Packs)
 	}
-	if status.Base != nil && status.Base.Image != nil {
-		status.ImageDigest = grant.ImageDigest(head.Base.Source)
-	}
+	setImageBase(p.w, head)
 	setCheckpoints(status, head)
 	// The last use never goes back in time, as the store does when it is restored from a backup.
 	if used := catalog.OptionalTime(head.LastUsedAt()); status.LastUsedAt == nil || status.LastUsedAt.Before(used) {
@@ -131,6 +129,23 @@ func setGitBase(status *v1alpha1.WorkspaceStatus, head records.Record, checkoutS
 	// The policy is checked against this URL, so it must be the one that has served the files, and not that of the spec.
 	status.Base = v1alpha1.BaseOf(head.Base, status.Base.Git.SecretName)
 	status.Base.Stored = !head.LacksGit()
+}
+
+// setImageBase shows the digest of an image, the repository that has served it, and where the next mount pulls it.
+func setImageBase(w *v1alpha1.Workspace, head records.Record) {
+	status, served := &w.Status, head.Base
+	desired := status.Base.PulledFrom(w.Spec.Image).ImageToPull()
+	if desired == nil {
+		return
+	}
+	status.ImageDigest = grant.ImageDigest(served.Source)
+	if status.ImageDigest != "" && !catalog.SameRepository(served.Source, status.Base.Image.Reference) {
+		if catalog.SameRepository(served.Source, desired.Reference) {
+			served.Source = desired.Reference // the record lacks the tag, which a policy may require
+		}
+		status.Base = v1alpha1.BaseOf(served, "")
+	}
+	status.Base = status.Base.PulledFrom(desired)
 }
 
 func setCheckpoints(status *v1alpha1.WorkspaceStatus, head records.Record) {

@@ -291,11 +291,22 @@ func (r *reconciler) createFromSnapshot(ctx context.Context, w *v1alpha1.Workspa
 	if err != nil {
 		return records.Record{}, err
 	}
+	if err := checkInheritedImage(w, catalog.SnapshotEntry(base).Base()); err != nil {
+		return records.Record{}, err
+	}
 	setBaseSnapshot(w, base)
 	if _, err := r.create(ctx, w, dir, cmp.Or(w.Spec.Size, base.Status.CopySize), allowed); err != nil {
 		return records.Record{}, err
 	}
 	return r.linkSnapshot(ctx, w)
+}
+
+// checkInheritedImage returns a problem if spec.image is set, and is not the base of the workspace's snapshot or parent.
+func checkInheritedImage(w *v1alpha1.Workspace, inherited grant.Base) error {
+	if w.Spec.Image == nil || inherited.SameContent(grant.Base{Kind: grant.KindImage, Source: w.Spec.Image.Reference}) {
+		return nil
+	}
+	return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "spec.image is not the base that the workspace inherits: create the Workspace without it, or with the digest of that base")
 }
 
 // getBaseSnapshot returns the snapshot that a workspace starts from, or a problem unless that is stored.
@@ -312,7 +323,7 @@ func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
 	var request policy.Request
 	request.StartFrom(w.Spec.Access, base)
 	isOfAnotherUser := request.Snapshot != ""
-	w.Status.Base = base.Status.Base
+	w.Status.Base = base.EffectiveBase()
 	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ContentRef(), Bytes: base.StoredBytes(), DiskBytes: base.Status.DiskBytes, Shared: isOfAnotherUser}
 }
 

@@ -84,6 +84,7 @@ func SetupWithManager(mgr ctrl.Manager, c *catalog.Catalog, cfg Config) (err err
 	for _, dependents := range []informers.Set{r.bindings, c.Snapshots} {
 		dependents.Watch(b, q.Handler(r.expiredWorkspacesOf), whenChanged(joinWorkspacesOf))
 	}
+	r.bindings.Watch(b, q.Handler(failingWorkspacesOf))
 	b.WatchesRawSource(source.Func(func(ctx context.Context, _ workqueue.TypedRateLimitingInterface[ctrl.Request]) error {
 		go r.poller.run(ctx, q.Add)
 		go r.cleanInquiriesPeriodically(ctx)

@@ -48,7 +48,7 @@ func isSameOwner(a, owner v1alpha1.Access) bool {
 // CheckUse returns a refusal unless the policy allows a to read stored, a ready MountSnapshot or a prepared Workspace:
 // it must allow the smallest copy of it, with any Secret. It checks neither the namespace nor the author's rights.
 func CheckUse(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any) *grant.Refusal {
-	_, refusal := CheckCopy(p, a, stored, grant.MinSize, 0)
+	_, refusal := CheckCopy(p, a, asServed(stored), grant.MinSize, 0)
 	return refusal
 }
 
@@ -65,6 +65,26 @@ func PredatesLimit(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace) bool {
 	}
 	_, refusal := CheckCopy(p, w.Spec.Access, w, w.Status.Size.Value(), 0)
 	return refusal != nil && CheckUse(p, w.Spec.Access, w) == nil
+}
+
+// asServed returns a snapshot or a workspace with the repository that has served its image. The changes can contain files
+// of that image, and a read pulls nothing, so merely naming an allowed repository must not reveal them.
+func asServed(stored any) any {
+	switch o := stored.(type) {
+	case *v1alpha1.MountSnapshot:
+		if base := o.Status.Base; base != nil {
+			served := *o
+			served.Spec.Image = base.Image
+			return &served
+		}
+	case *v1alpha1.Workspace:
+		if base := o.Status.Base; base != nil {
+			served := *o
+			served.Spec.Image = base.Image
+			return &served
+		}
+	}
+	return stored
 }
 
 // CheckCopy decides whether the policy allows a to make a copy of stored with a size and a history budget. Both are in

@@ -55,3 +55,23 @@ func TestOnlyItsUserReadsAWorkspaceUnlessARuleSharesIt(t *testing.T) {
 		}
 	}
 }
+
+func TestNamingAnAllowedRepositoryRevealsNoStoredFile(t *testing.T) {
+	const pin = "@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
+	ada := v1alpha1.Access{User: "ada"}
+	own := &v1alpha1.ImageSource{Reference: "own.example/app" + pin}
+	base := &v1alpha1.SnapshotBase{Image: &v1alpha1.ImageSource{Reference: "private.example/app" + pin}, MovedTo: own.Reference}
+	w := &v1alpha1.Workspace{Spec: v1alpha1.WorkspaceSpec{Access: ada, Image: own}, Status: v1alpha1.WorkspaceStatus{Base: base}}
+	s := &v1alpha1.MountSnapshot{Spec: v1alpha1.MountSnapshotSpec{Access: ada, Image: own}, Status: v1alpha1.MountSnapshotStatus{Base: base, StoreID: "a"}}
+	w.Name, s.Name = "app", "app"
+	p := policy.Default()
+	p.Spec.Allow = []v1alpha1.Rule{{Image: &v1alpha1.ImageRule{Reference: "own.example/app"}}}
+	for _, stored := range []any{w, s} {
+		if _, refusal := policy.CheckCopy(p, ada, stored, 0, 0); refusal != nil {
+			t.Errorf("a copy of the %T is refused: %v", stored, refusal)
+		}
+		if policy.CheckUse(p, ada, stored) == nil {
+			t.Errorf("the %T can be read", stored)
+		}
+	}
+}

@@ -97,9 +97,10 @@ status:
 kind: MountSnapshot
 spec:
   workspace: {name: a}
+  image: {reference: example.org/b}
 status:
   objectUID: a
-  base: {summary: a, image: {reference: example.org/a}}
+  base: {summary: a, image: {reference: example.org/a}, movedTo: example.org/b}
 ---
 kind: MountSnapshot
 spec:
@@ -198,7 +199,7 @@ status:
   size: 1Gi
   imageDigest: sha256:00
   objectUID: a
-  base: {summary: a, image: {reference: example.org/a}}
+  base: {summary: a, image: {reference: example.org/a}, movedTo: example.org/b}
 ---
 kind: Workspace
 spec:
@@ -223,6 +224,7 @@ data:
     git: {url: "https://example.org/a", commit: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, branch: main, depth: 1, secretName: git}
     revision: main
     image: {reference: example.org/a}
+    imageDigest: a
     snapshot: {name: a, secretName: git}
     fork: {workspace: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
     size: 1Gi
