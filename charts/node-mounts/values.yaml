@@ -72,9 +72,10 @@ store:
   # ConfigMap in the release's namespace whose `ca.crt` is trusted for the bucket in addition to the system's CAs.
   # @schema name
   caConfigMap: ""
-  # The previous store, once you have copied it to the present one: its URL, or the name of its claim. Without this, an upgrade that would leave workspaces, snapshots or retained data behind is refused.
-  copiedFrom: ""
-  # The previous `url`, if only its `endpoint` has changed and both lead to the same data. Unlike a move, that is allowed while workspaces are mounted.
+  # Raise this by one when you replace the store with a backup or a copy: see docs/tasks/backup-and-restore.md. Mounted workspaces then save their present content to the new store. It can never be lowered.
+  # @schema {minimum: 0, maximum: 1000000}
+  generation: 0
+  # The previous `url`, if only its `endpoint` has changed and both lead to the same data. That needs no new `generation`.
   sameAs: ""
   # Additional environment variables of the store proxy, such as `HTTPS_PROXY`.
   # @schema [envVar]

@@ -77,7 +77,7 @@ namespaces: [red, blue]
 credentials: true
 events: false
 sharedVolume: {claimName: homes, extra: {shard-2: homes-2}, mountPath: /claim}
-store: {url: "s3://acme?endpoint=https://new", sameAs: "s3://acme?endpoint=https://old", secretName: keys}
+store: {url: "s3://acme?endpoint=https://new", sameAs: "s3://acme?endpoint=https://old", secretName: keys, generation: 1000000}
 kinds:
   git: {enabled: true, timeoutSeconds: 60, checkoutSize: 1Gi, checkoutFiles: 10000000, checkoutsKept: "0", memory: 300Mi, user: "7:8",
     caConfigMap: a, proxy: "http://p:1", allow: ["10.0.0.7:443", "[fd00::7]:22"], deny: [10.0.0.0/8]}

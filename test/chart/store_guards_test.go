@@ -37,8 +37,9 @@ func TestAnUpgradeNeitherStrandsNorSplitsTheStore(t *testing.T) {
 		j.waitForResource(t, mountsAPI+"/"+resource)
 	}
 	t.Run("no kind of data is left behind", h.storedData)
-	t.Run("a bucket is left only for a copy, and not while a workspace is mounted", h.leavingABucket)
+	t.Run("a bucket is left only with a new generation", h.leavingABucket)
 	t.Run("so is the volume", h.leavingTheVolume)
+	t.Run("a generation confirms one change, and is never lowered", h.laterGenerations)
 }
 
 // runRelease replaces the agents' DaemonSet, and gives nodeOne a ready agent.
@@ -128,7 +129,7 @@ func (h helm) expectChanges(t *testing.T, before string, changes []storeChange) 
 	remove := o.store(t, o.object("work", fields{}), fields{"size": "1Gi", "nodeName": nodeOne})
 	for _, c := range changes {
 		want := ""
-		if c.isMove {
+		if c.isMove && !c.isConfirmed {
 			want = "would strand the changes of the Workspace"
 		}
 		h.expectUpgrade(t, c.values, want)
@@ -138,7 +139,7 @@ func (h helm) expectChanges(t *testing.T, before string, changes []storeChange) 
 	for _, c := range changes {
 		want := ""
 		if c.isMove && !c.isConfirmed {
-			want = "set store.copiedFrom to " + earlier
+			want = "also set store.generation to 1"
 		}
 		h.expectUpgrade(t, c.values, want)
 		if keeps := configOfValues(t, inOldBucket, c.values).KeepsStore(earlier); keeps == c.isMove {
@@ -148,16 +149,16 @@ func (h helm) expectChanges(t *testing.T, before string, changes []storeChange) 
 }
 
 func (h helm) leavingABucket(t *testing.T) {
-	const newServer, copied, same = `url: "s3://acme/store?endpoint=https://new"`, `copiedFrom: "` + oldBucket + `"`, `sameAs: "` + oldBucket + `"`
+	const newServer, raised, same = `url: "s3://acme/store?endpoint=https://new"`, "generation: 1", `sameAs: "` + oldBucket + `"`
 	h.expectChanges(t, "{}", []storeChange{
 		{values: `{sharedVolume.claimName: other, store.url: "s3://acme/store/?region=a&use_path_style=true&endpoint=https://old/"}`},
 		{values: "store: {" + newServer + ", " + same + "}"},
 		{values: "store: {" + newServer + "}", isMove: true},
-		{values: "store: {" + newServer + ", " + copied + "}", isMove: true, isConfirmed: true},
-		{values: "store: {" + newServer + `, copiedFrom: "s3://acme/store", sameAs: "s3://acme/store"}`, isMove: true},
+		{values: "store: {" + newServer + ", " + raised + "}", isMove: true, isConfirmed: true},
+		{values: "store: {" + newServer + `, sameAs: "s3://acme/store"}`, isMove: true},
 		{values: `store: {url: "s3://acme/other?endpoint=https://old", ` + same + "}", isMove: true},
 		{values: onTheVolume, isMove: true},
-		{values: `store: {url: "", ` + copied + "}", isMove: true, isConfirmed: true},
+		{values: `store: {url: "", ` + raised + "}", isMove: true, isConfirmed: true},
 		{values: `{store.url: "", sharedVolume.claimName: ""}`, isMove: true},
 	})
 }
@@ -166,6 +167,21 @@ func (h helm) leavingTheVolume(t *testing.T) {
 	h.expectChanges(t, onTheVolume, []storeChange{
 		{values: onTheVolume},
 		{values: "{}", isMove: true},
-		{values: "store.copiedFrom: homes", isMove: true, isConfirmed: true},
+		{values: "store.generation: 1", isMove: true, isConfirmed: true},
 	})
+}
+
+func (h helm) laterGenerations(t *testing.T) {
+	defer h.runRelease(t, inOldBucket, "store.generation: 2")()
+	o := collection{h.judge, "workspaces", runtimes}
+	defer o.store(t, o.object("work", fields{}), fields{"size": "1Gi", "nodeName": nodeOne})()
+	for change, want := range map[string]string{
+		"store.generation: 1":                                           "store.generation cannot be lowered from 2",
+		"store.generation: 2":                                           "",
+		"store: {generation: 3, secretName: new}":                       "",
+		`store: {generation: 2, url: "gs://other"}`:                     "also set store.generation to 3",
+		`{store: {generation: 3, url: ""}, sharedVolume.claimName: ""}`: "the store off would strand",
+	} {
+		h.expectUpgrade(t, change, want)
+	}
 }

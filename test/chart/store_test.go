@@ -55,10 +55,8 @@ func TestTheChartAndTheAgentAcceptTheSameURLs(t *testing.T) {
 			t.Errorf("%s: the chart reports %v, and the agent %v", url, err, invalid)
 		}
 	}
-	for _, name := range []string{"store.sameAs", "store.copiedFrom"} {
-		_, err := render(t, least, name+`: "s3://ada:`+hidden+`@acme"`)
-		wantError(t, err, name+" is public")
-	}
+	_, err := render(t, least, `store.sameAs: "s3://ada:`+hidden+`@acme"`)
+	wantError(t, err, "store.sameAs is public")
 }
 
 func TestAStoreProxyThatCannotWorkIsRefused(t *testing.T) {

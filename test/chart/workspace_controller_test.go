@@ -32,6 +32,21 @@ func TestTheWorkspaceControllerNeedsCopyOnWriteAStoreAndTheController(t *testing
 	}
 }
 
+func TestTheWorkspaceControllerGetsTheIdentityOfItsStore(t *testing.T) {
+	t.Parallel()
+	const sameAs = `sameAs: "s3://acme?endpoint=https://old"`
+	for values, want := range map[string]string{
+		"{sharedVolume.claimName: homes, store.generation: 1000000}": "--store-generation=1000000,--store-name=homes,--namespace",
+		`store: {url: "s3://acme/?region=a", ` + sameAs + "}":        "--store-name=s3://acme,--store-same-as=s3://acme https://old,",
+		`store: {url: "s3://other", ` + sameAs + "}":                 "--store-name=s3://other,--namespace",
+	} {
+		deployment := named[*appsv1.Deployment](t, must(t, least, withWorkspaces, values).objects, fullname+"-workspaces")
+		if args := strings.Join(deployment.Spec.Template.Spec.Containers[0].Args, ","); !strings.Contains(args, want) {
+			t.Errorf("%s: the arguments are %s, want %s", values, args, want)
+		}
+	}
+}
+
 func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	t.Parallel()
 	r := must(t, least, withWorkspaces)

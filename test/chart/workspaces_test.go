@@ -5,10 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -164,13 +161,7 @@ func strandedWorkspaces(t *testing.T, j *judge) {
 		"namespaces: [elsewhere]": "removing " + runtimes, "controller.enabled: false": "off would strand", "copyOnWrite.enabled: false": "off would strand",
 	})
 	expect(nil, map[string]string{"agent.root: /other": "", "controller.enabled: false": "", claim: "would leave the Workspace"})
-	_, err := j.admin.CoreV1().PersistentVolumeClaims(namespace).Create(t.Context(), &corev1.PersistentVolumeClaim{
-		ObjectMeta: metav1.ObjectMeta{Name: "other", Annotations: map[string]string{mountsGroup + "/copied-from": "homes"}},
-		Spec: corev1.PersistentVolumeClaimSpec{
-			AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany},
-			Resources:   corev1.VolumeResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceStorage: resource.MustParse("1Gi")}},
-		},
-	}, metav1.CreateOptions{})
-	ok(t, err)
-	expect(nil, map[string]string{claim: ""})
+	expect(nodeOne, map[string]string{
+		"{store.generation: 1, " + claim + "}": "", "{store.generation: 1, agent.root: /other}": "first unmount all workspaces",
+	})
 }

@@ -104,22 +104,27 @@ release's cluster-scoped policies name are searched, so that a tenant's look-ali
 {{- end -}}
 
 {{- /*
-The change that gives a release another store, or empty. Takes `list OLD NEW`. It must match agentconfig's
-Config.KeepsStore.
+The change that gives a release another store without raising store.generation, or empty. Takes `list OLD NEW`. It must
+match agentconfig's Config.KeepsStore.
 */ -}}
 {{- define "node-mounts.storeMove" -}}
 {{- $old := include "node-mounts.store" (first .) -}}
 {{- $new := include "node-mounts.store" (last .) -}}
 {{- $oldIdentity := include "node-mounts.storeIdentity" $old -}}
-{{- $isSame := eq $oldIdentity (include "node-mounts.storeIdentity" $new) -}}
+{{- $isSame := has $oldIdentity (list (include "node-mounts.storeIdentity" $new) (include "node-mounts.storeAlias" (last .))) -}}
+{{- $isReplaced := gt (int (last .).store.generation) (int ((first .).store).generation) -}}
 {{- $change := printf "changing %s from %s" (ternary "store.url" "sharedVolume.claimName" (contains "://" $old)) $old -}}
 {{- if eq (include "node-mounts.storeLocation" $old) (include "node-mounts.storeLocation" $new) -}}
-{{- $isSame = or $isSame (eq $oldIdentity (include "node-mounts.storeIdentity" (last .).store.sameAs)) -}}
 {{- $change = printf "%s to another endpoint (if both lead to the same data, set store.sameAs to that old URL)" $change -}}
 {{- else if and (contains "://" $new) (not (contains "://" $old)) -}}
 {{- $change = printf "replacing the store on the claim %s with store.url" $old -}}
 {{- end -}}
-{{- if and $old (not $isSame) -}}{{- $change -}}{{- end -}}
+{{- if and $old (not $isSame) (not $isReplaced) -}}{{- $change -}}{{- end -}}
+{{- end -}}
+
+{{- /* How to confirm a change of the store. Takes the old configuration. */ -}}
+{{- define "node-mounts.storeMoveRemedy" -}}
+copy the store (docs/tasks/store-in-a-bucket.md#change-the-store) or, if it is lost, its backup (docs/tasks/backup-and-restore.md#replace-a-lost-store), and then also set store.generation to {{ add1 (.store).generation }}
 {{- end -}}
 
 {{- /*
@@ -131,7 +136,8 @@ Refuses a change that would keep a node from saving a workspace, whose Pod may b
 {{- $new := index . 1 -}}
 {{- $nodes := index . 2 -}}
 {{- $root := index . 3 -}}
-{{- $all := include "node-mounts.storeMove" (list $old $new) | default (index . 4) -}}
+{{- $storeMove := include "node-mounts.storeMove" (list $old $new) -}}
+{{- $all := $storeMove | default (index . 4) -}}
 {{- if not (include "node-mounts.hasWorkspaces" $root) -}}{{- $all = "turning copyOnWrite.enabled, controller.enabled or the store off" -}}{{- end -}}
 {{- if and (include "node-mounts.store" $old) (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "workspaces.mounts.datalayer.io") -}}
 {{- range $old.namespaces -}}
@@ -142,31 +148,27 @@ Refuses a change that would keep a node from saving a workspace, whose Pod may b
 {{- $change := $all -}}
 {{- if not (or (has "*" $new.namespaces) (has .metadata.namespace $new.namespaces)) -}}{{- $change = printf "removing %s from namespaces" .metadata.namespace -}}{{- end -}}
 {{- if and $change (get $nodes (dig "status" "nodeName" "" .)) -}}
-{{- fail (printf "%s would strand the changes of the Workspace %s on the node %s: keep the value (--reset-then-reuse-values does), or first unmount all workspaces, and wait until `kubectl get workspaces -A` shows no Pod" $change $name .status.nodeName) -}}
+{{- $remedy := "first unmount all workspaces, and wait until `kubectl get workspaces -A` shows no Pod" -}}
+{{- if eq $change $storeMove -}}{{- $remedy = include "node-mounts.storeMoveRemedy" $old -}}{{- end -}}
+{{- fail (printf "%s would strand the changes of the Workspace %s on the node %s: keep the value (--reset-then-reuse-values does), or %s" $change $name .status.nodeName $remedy) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{- /* Refuses to leave data behind in the old store, unless that has been copied. Takes `list OLD NEW .`. */ -}}
+{{- /* Refuses to leave data behind in the old store, or to return to an earlier generation. Takes `list OLD NEW .`. */ -}}
 {{- define "node-mounts.guardStoredData" -}}
 {{- $old := index . 0 -}}
 {{- $new := index . 1 -}}
 {{- $root := index . 2 -}}
-{{- $change := include "node-mounts.storeMove" (list $old $new) -}}
-{{- $oldStore := include "node-mounts.store" $old -}}
-{{- $newStore := include "node-mounts.store" $new -}}
-{{- $isCopied := eq (include "node-mounts.storeIdentity" $oldStore) (include "node-mounts.storeIdentity" $root.Values.store.copiedFrom) -}}
-{{- $remedy := printf "keep the value (--reset-then-reuse-values does), or copy the store as in docs/tasks/store-in-a-bucket.md, and then set store.copiedFrom to %s" $oldStore -}}
-{{- if and $change $newStore (not (contains "://" (print $oldStore $newStore))) -}}
-{{- $claim := lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace $newStore -}}
-{{- $isCopied = or $isCopied (eq $oldStore (dig "metadata" "annotations" "mounts.datalayer.io/copied-from" "" $claim)) -}}
-{{- $remedy = printf "copy the directory .node-mounts to the claim %s, and annotate that with mounts.datalayer.io/copied-from=%s" $newStore $oldStore -}}
+{{- $generation := int ($old.store).generation -}}
+{{- if lt (int $new.store.generation) $generation -}}
+{{- fail (printf "store.generation cannot be lowered from %d: keep the value (--reset-then-reuse-values does), or raise it to replace the store again" $generation) -}}
 {{- end -}}
-{{- if and $change (not $isCopied) -}}
+{{- with $change := include "node-mounts.storeMove" (list $old $new) -}}
 {{- with include "node-mounts.firstStoredObject" (append $old.namespaces $root.Release.Namespace) -}}
-{{- fail (printf "%s would leave the %s behind: %s" $change . $remedy) -}}
+{{- fail (printf "%s would leave the %s behind: keep the value (--reset-then-reuse-values does), or %s" $change . (include "node-mounts.storeMoveRemedy" $old)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -30,14 +30,24 @@
 {{- /* What all names of one store have in common. The region and use_path_style only affect how to reach it. */ -}}
 {{- define "node-mounts.storeIdentity" -}}
 {{- $parameters := include "node-mounts.storeParameters" . | fromJson -}}
-{{- include "node-mounts.storeLocation" . }} {{ get $parameters "endpoint" | trimAll "/" -}}
+{{- list (include "node-mounts.storeLocation" . | trim) (get $parameters "endpoint" | trimAll "/") | compact | join " " -}}
+{{- end -}}
+
+{{- /*
+The identity of store.sameAs, or empty if that differs from the store in more than its endpoint. Takes values or an
+agent's configuration.
+*/ -}}
+{{- define "node-mounts.storeAlias" -}}
+{{- $location := include "node-mounts.storeLocation" (include "node-mounts.store" .) -}}
+{{- if and .store.sameAs (eq $location (include "node-mounts.storeLocation" .store.sameAs)) -}}
+{{- include "node-mounts.storeIdentity" .store.sameAs -}}
+{{- end -}}
 {{- end -}}
 
 {{- define "node-mounts.checkStore" -}}
 {{- $store := .Values.store -}}
-{{- range $name, $url := pick $store "url" "sameAs" "copiedFrom" -}}
-{{- $isClaim := and (eq $name "copiedFrom") (regexMatch "^[a-z0-9.-]+$" $url) -}}
-{{- if and $url (not $isClaim) -}}
+{{- range $name, $url := pick $store "url" "sameAs" -}}
+{{- if $url -}}
 {{- with include "node-mounts.storeURLProblem" $url -}}
 {{- fail (printf "store.%s %s" $name .) -}}
 {{- end -}}

@@ -98,7 +98,7 @@ them off, because its nodes share the disk of a workstation. Unlike 0, 1 keeps t
 {{- toYaml (dict
   "namespaces" $v.namespaces "credentials" $v.credentials "events" $v.events "kinds" $kinds "copyOnWrite" (pick $v.copyOnWrite "enabled" "maxPause") "relay" $relay
   "sharedVolume" (dict "claimName" $v.sharedVolume.claimName "extra" (include "node-mounts.extraClaims" . | fromJson) "mountPath" (clean $v.sharedVolume.mountPath))
-  "store" (set (pick $v.store "url" "sameAs") "secret" (include "node-mounts.storeSecret" .))
+  "store" (set (pick $v.store "url" "sameAs" "generation") "secret" (include "node-mounts.storeSecret" .))
   "pods" (set (deepCopy $v.pods) "mountPath" (clean $v.pods.mountPath))
   "agent" (merge (pick $v.agent "maxMountsPerPod" "maxMountsPerNode" "evictionThreshold" "healthPort" "graceSeconds" "logLevel") $directories)
   "nodeMountGateway" (pick $v.nodeMountGateway "enabled") "driver" (pick $v.driver "gatewayOnly")

@@ -69,6 +69,11 @@ spec:
             {{- else }}
             - --root=/store
             {{- end }}
+            - --store-generation={{ int .Values.store.generation }}
+            - {{ include "node-mounts.store" .Values | include "node-mounts.storeIdentity" | print "--store-name=" | quote }}
+            {{- with include "node-mounts.storeAlias" .Values }}
+            - {{ print "--store-same-as=" . | quote }}
+            {{- end }}
             - --namespace-stored={{ .Values.controller.namespaceLimits.stored }}
             - --git-checkout-size={{ .Values.kinds.git.checkoutSize }}
             - --retention={{ .Values.controller.retention }}

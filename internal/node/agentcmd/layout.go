@@ -29,6 +29,7 @@ type layout struct {
 	Claim                                          string
 	ExtraClaims                                    map[string]string
 	Store                                          string // see agentconfig.Config.StoreName
+	StoreGeneration                                int64
 
 	keepsStore func(earlier string) bool // is not written to the file
 }
@@ -37,7 +38,7 @@ func layoutOf(c agentconfig.Config) layout {
 	return layout{
 		Root: c.Agent.Root, KubeletDir: c.Agent.KubeletDir, AnnotationPrefix: c.Pods.AnnotationPrefix, VolumeName: c.Pods.VolumeName,
 		Gateway: c.Gateway.Enabled, Namespaces: c.ServedNamespaces(), Claim: c.SharedVolume.ClaimName, ExtraClaims: c.SharedVolume.Extra,
-		Store: c.StoreName(), keepsStore: c.KeepsStore,
+		Store: c.StoreName(), StoreGeneration: c.Store.Generation, keepsStore: c.KeepsStore,
 	}
 }
 
@@ -67,10 +68,32 @@ func (l layout) strands(old layout, namespace string, mount plan.Identity) strin
 		return "namespaces included " + namespace
 	case info.OnSharedVolume() && old.Claim != "" && l.claimOf(mount.Source) != old.claimOf(mount.Source):
 		return fmt.Sprintf("sharedVolume had %s on the claim %s", mount.Source, old.claimOf(mount.Source))
-	case mount.Workspace != "" && old.Store != "" && !l.keepsStore(old.Store):
-		return "the store (store.url, or else sharedVolume.claimName) was " + old.Store
 	}
 	return ""
+}
+
+func isWorkspace(c overlay.Info) bool { return c.Key.Workspace != "" }
+
+// checkStore returns an error if one of the copies is a workspace, and could not be saved to the store of l.
+func (l layout) checkStore(old layout, copies []overlay.Info) error {
+	i := slices.IndexFunc(copies, isWorkspace)
+	if i < 0 {
+		return nil
+	}
+	what := fmt.Sprintf("the workspace at %s of the Pod %s/%s", copies[i].Target, copies[i].Pod.Namespace, copies[i].Pod.Name)
+	const keep = "keep this node, which may hold the only copy of the workspace's changes. "
+	isSame := old.Store == "" || l.keepsStore(old.Store)
+	isReplaced := l.Store != "" && l.StoreGeneration > old.StoreGeneration
+	switch {
+	case l.StoreGeneration < old.StoreGeneration:
+		return withHint(fmt.Errorf("store.generation was %d, and a lower value would strand %s", old.StoreGeneration, what),
+			keep+"Restore store.generation and the other values of the store")
+	case isSame || isReplaced:
+		return nil
+	}
+	return withHint(fmt.Errorf("the store (store.url, or else sharedVolume.claimName) was %s, and the new value would strand %s", old.Store, what),
+		keep+"Restore the value or, if you have replaced the store, also set store.generation to %d: "+
+			"see docs/tasks/backup-and-restore.md#replace-a-lost-store", old.StoreGeneration+1)
 }
 
 // adoptLayout stores l in file for the next agent, unless l would strand a mount of the previous
@@ -84,10 +107,15 @@ func adoptLayout(l layout, file, hostRoot, bootID string) error {
 		if old.Root != l.Root {
 			root = filepath.Join(hostRoot, root)
 		}
+		copies := overlay.List(filepath.Join(root, cowDir))
+		// The store comes first, because restoring the value, as the other errors advise, is impossible if it is lost.
+		if err := l.checkStore(old, copies); err != nil {
+			return err
+		}
 		if err := l.checkJournal(old, filepath.Join(root, "journal"), bootID); err != nil {
 			return err
 		}
-		if err := l.checkCopies(old, filepath.Join(root, cowDir)); err != nil {
+		if err := l.checkCopies(old, copies); err != nil {
 			return err
 		}
 	}
@@ -121,14 +149,18 @@ func (l layout) write(file string) error {
 	return os.Rename(file+".new", file)
 }
 
-// checkCopies returns an error if l would strand a copy in dir. Unlike the journal, that directory also has the
-// copies that are not mounted, as after a revocation or a reboot.
-func (l layout) checkCopies(old layout, dir string) error {
-	for _, c := range overlay.List(dir) {
-		mount := plan.Identity{Kind: c.Key.Base.Kind, Source: c.Key.Base.Source, Workspace: c.Key.Workspace}
+// checkCopies returns an error if l would strand one of the copies. Unlike the journal, they include those that are not
+// mounted, as after a revocation or a reboot.
+func (l layout) checkCopies(old layout, copies []overlay.Info) error {
+	for _, c := range copies {
+		mount := plan.Identity{Kind: c.Key.Base.Kind, Source: c.Key.Base.Source}
+		remedy := "discard that copy or delete its Pod"
+		if isWorkspace(c) {
+			remedy = "unmount that workspace, wait until it is saved"
+		}
 		if change := l.strands(old, c.Pod.Namespace, mount); change != "" {
 			return withHint(fmt.Errorf("%s when the Pod %s/%s got its writable copy at %s, and the new value would strand that copy", change, c.Pod.Namespace, c.Pod.Name, c.Target),
-				"nothing was deleted: restore the value, discard the copies or delete their Pods, and then change it")
+				"nothing was deleted: restore the value, %s, and then change it", remedy)
 		}
 	}
 	return nil

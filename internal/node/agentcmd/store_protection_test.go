@@ -86,6 +86,7 @@ func TestNoEndpointLeadsABucketGrantIntoTheStore(t *testing.T) {
 func TestTheAgentRefusesAnotherStoreWhileItHasAWorkspace(t *testing.T) {
 	const (
 		volume, first = "sharedVolume: {claimName: homes}", `store: {url: "s3://acme?endpoint=https://a"}`
+		replaced      = `store: {url: "s3://backup", generation: 1}`
 		workspace     = "app@0123456789abcdef"
 	)
 	for _, c := range []struct{ before, after, workspace, want string }{
@@ -96,6 +97,14 @@ func TestTheAgentRefusesAnotherStoreWhileItHasAWorkspace(t *testing.T) {
 		{first, `store: {url: "s3://acme?endpoint=https://b", sameAs: "s3://acme?endpoint=https://a"}`, workspace, ""},
 		{first, first + ", " + volume, workspace, ""},
 		{first, volume, "", ""},
+		{first, `store: {url: "s3://backup"}`, workspace, "also set store.generation to 1"},
+		{first, replaced, workspace, ""},
+		{volume, "sharedVolume: {claimName: other}, store: {generation: 1}", workspace, ""},
+		{first, "store: {generation: 1}", workspace, "was s3://acme"},
+		{replaced, `store: {url: "s3://other", generation: 1}`, workspace, "also set store.generation to 2"},
+		{replaced, `store: {url: "s3://backup", generation: 2}`, workspace, ""},
+		{replaced, `store: {url: "s3://backup"}`, workspace, "store.generation was 1"},
+		{first, replaced + ", pods: {volumeName: other}", workspace, "wait until it is saved"},
 	} {
 		root, file := t.TempDir(), filepath.Join(t.TempDir(), "layout.json")
 		start := func(keys string) error {
