@@ -43,8 +43,9 @@ func TestTheCommandsOfTheBackupGuideWork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	withoutCluster, _, _ := strings.Cut(string(page), "## Replace a lost store") // TestALostStoreIsReplaced runs the rest
 	script := ""
-	for _, block := range regexp.MustCompile("(?s)```(yaml|sh)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+	for _, block := range regexp.MustCompile("(?s)```(yaml|sh)\n(.*?)```").FindAllStringSubmatch(withoutCluster, -1) {
 		if block[1] == "sh" {
 			script += block[2]
 			continue

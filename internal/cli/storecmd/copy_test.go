@@ -23,7 +23,7 @@ func TestAFullBackupIsNotTakenForTheSharedVolume(t *testing.T) {
 		target: storagetest.Intercept(storage.Local(t.TempDir()), full),
 		out:    &out,
 	}
-	err := c.copyAll(t.Context(), []backup.Directory{{Namespace: "team", ID: "workspace-id"}})
+	_, err := c.copyAll(t.Context(), []backup.Directory{{Namespace: "team", ID: "workspace-id"}})
 	if want := "team/workspace-id (app): the volume of the target is full\n"; err == nil || out.String() != want {
 		t.Errorf("the copy has printed %q and returned %v, want %q and an error", out.String(), err, want)
 	}

@@ -144,6 +144,7 @@ subjects:
 #          mounts.datalayer.io/agent-config: |
 #            agent:
 #              evictionThreshold: 15
+#              graceSeconds: 25
 # -            healthPort: 9808
 # -            kubeletDir: /var/lib/kubelet
 # -            logLevel: info
@@ -242,8 +243,8 @@ subjects:
 # +              shard-2: homes-2
 # +            mountPath: /claim
 #            store:
+#              generation: 0
 #              sameAs: ""
-#              secret: ""
 # ...
 #              url: ""
 #            supervisor: ""
@@ -273,7 +274,7 @@ subjects:
 #        enableServiceLinks: false
 #        hostNetwork: false
 # ...
-#        hostPID: true
+#        terminationGracePeriodSeconds: 35
 #        containers:
 #          - name: driver
 # -          image: "ghcr.io/datalayer/node-mounts:0.1.0"

@@ -1629,6 +1629,8 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --root=/store
+            - --store-generation=0
+            - "--store-name=shared-fs"
             - --namespace-stored=16Ti
             - --git-checkout-size=2Gi
             - --retention=168h

@@ -227,6 +227,7 @@ spec:
         mounts.datalayer.io/agent-config: |
           agent:
             evictionThreshold: 15
+            graceSeconds: 25
             healthPort: 9808
             kubeletDir: /var/lib/kubelet
             logLevel: info
@@ -303,6 +304,7 @@ spec:
             extra: {}
             mountPath: /mnt/shared-fs
           store:
+            generation: 0
             sameAs: ""
             secret: ""
             url: ""
@@ -321,6 +323,7 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
+      terminationGracePeriodSeconds: 35
       containers:
         - name: driver
           image: "ghcr.io/datalayer/node-mounts:0.1.0"

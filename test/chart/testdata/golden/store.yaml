@@ -173,6 +173,7 @@ spec:
 #              extra: {}
 #              mountPath: /mnt/shared-fs
 #            store:
+#              generation: 0
 #              sameAs: ""
 # -            secret: ""
 # -            url: ""
@@ -182,9 +183,9 @@ spec:
 #      spec:
 #        priorityClassName: "system-node-critical"
 # ...
-#        # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
 #        # a mount has propagated into its containers, and which processes still use a revoked mount.
 #        hostPID: true
+#        terminationGracePeriodSeconds: 35
 # +      initContainers:
 # +        - name: store-proxy
 # +          restartPolicy: Always
@@ -416,6 +417,9 @@ spec:
 #              - --annotation-prefix=runtime-pools.datalayer.io
 # -            - --root=/store
 # +            - --store-socket=/run/node-mounts-store/store.sock
+#              - --store-generation=0
+# -            - "--store-name=shared-fs"
+# +            - "--store-name=s3://acme/store https://minio.example.org:9000"
 #              - --namespace-stored=16Ti
 #              - --git-checkout-size=2Gi
 #              - --retention=168h
