@@ -103,7 +103,7 @@ func (s selection) require(ctx context.Context, store storage.Storage) ([]backup
 			return selected, nil
 		}
 	}
-	return nil, cmdline.WithHint(errors.New("the store has no such workspace or snapshot"), "`node-mounts store list STORE` shows what it has")
+	return nil, cmdline.WithHint(errors.New("the store has no such workspace or snapshot"), "`node-mounts store list STORE` shows what it has; a backup is BACKUPS/YYYY-MM-DD")
 }
 
 // isStorageError reports whether reading a head has failed for another reason than the state of its records.

@@ -122,7 +122,7 @@ func (l location) checkExists(ctx context.Context) error {
 		return l.explainUnreadable(err)
 	}
 	if !hasRecord {
-		return cmdline.WithHint(fmt.Errorf("%s has no workspace or snapshot", l), "check the prefix: the keys of a store are PREFIX/NAMESPACE/ID/records/N.json")
+		return cmdline.WithHint(fmt.Errorf("%s has no workspace or snapshot", l), "check the prefix: the keys of a store are PREFIX/NAMESPACE/ID/records/N.json, and the prefix of a backup ends in /YYYY-MM-DD")
 	}
 	return nil
 }
