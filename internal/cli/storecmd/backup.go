@@ -51,6 +51,7 @@ Only a run that has copied everything intact deletes old backups. It exits with 
 	return cmd
 }
 
+// rotate brings today's backup up to date. It deletes the expired backups only if everything was copied intact.
 func (b *backupRun) rotate(ctx context.Context, from, backups location) error {
 	selected, err := b.prepare(ctx, from, backups)
 	if err != nil {
@@ -84,6 +85,8 @@ func (b *backupRun) rotate(ctx context.Context, from, backups location) error {
 	return nil
 }
 
+// copyToDay marks the day's backup as complete once it contains every directory. Damaged packs do not prevent that, but
+// are still returned as an error, so that no earlier backup with their intact copies expires.
 func (b *backupRun) copyToDay(ctx context.Context, selected []backup.Directory, backups location, day string) error {
 	days := backup.Days{Storage: backups.storage()}
 	if err := days.Begin(ctx, day); err != nil {

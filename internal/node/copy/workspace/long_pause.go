@@ -12,8 +12,7 @@ import (
 const minPauseBackoff, maxPauseBackoff = 2 * time.Minute, 30 * time.Minute
 
 // pauseBackoff delays the periodic saves of a workspace. It delays neither a requested save, whose caller has chosen the
-// pause, nor a final one, which needs none, nor the first attempt of an urgent one.
-// The zero value delays nothing.
+// pause, nor a final one, which needs none, nor the first attempt of an urgent one. The zero value delays nothing.
 type pauseBackoff struct {
 	delay time.Duration
 	until time.Time

@@ -27,7 +27,8 @@ var (
 	ErrDeleted = errors.New("the workspace has been deleted")
 	// ErrOtherObject means that the ID in a grant is that of an object with another kind, name or namespace.
 	ErrOtherObject = errors.New("the directory belongs to another object")
-	// ErrOtherGeneration means that the workspace controller has yet to decide who holds the lock in a replaced store.
+	// ErrOtherGeneration means that the workspace controller has yet to decide who holds the lock in a replaced store,
+	// or that this agent has not been restarted with the new store.generation.
 	ErrOtherGeneration = errors.New("the record is of another store generation")
 )
 
