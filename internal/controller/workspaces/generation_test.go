@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"testing"
+	"time"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -26,6 +27,7 @@ func testGenerations(t *testing.T, api client.WithWatch) {
 		"a base snapshot must be in the backup":               baseSnapshotIsLinkedAgain,
 		"a fork needs its pin":                                forkNeedsRestoredPin,
 		"retained data admits the nodes too":                  retainedDataEntersGeneration,
+		"purged data does not displace its successor":         successorIsAdopted,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
@@ -240,4 +242,27 @@ func retainedDataEntersGeneration(f *workspaces) {
 	if f.expectAdopted(adopter, w); f.head(adopter).Generation != 0 {
 		f.Errorf("the head is %+v", f.head(adopter))
 	}
+}
+
+// A day's backup keeps what was purged on that day, beside the next workspace of that name.
+func successorIsAdopted(f *workspaces) {
+	purged := f.filled("16Mi")
+	restorePurged := f.backUp(purged)
+	f.deleteWithPurge(purged)
+	f.sync(purged)
+
+	f.clock.Step(time.Hour)
+	successor := f.recreate(purged)
+	f.open(successor, "b")
+	f.save(f.store.SeriesOf(successor), "work", 1)
+	f.release(successor, "b")
+	f.sync(successor)
+	f.retain(successor)
+
+	restorePurged()
+	f.settings.Generation++
+	p := f.process()
+	p.requested = []string{successor.Status.StoreID, purged.Status.StoreID}
+	f.must(p.reconcileRequested())
+	f.expectAdopted(f.recreate(successor), successor)
 }

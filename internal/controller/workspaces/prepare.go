@@ -100,7 +100,8 @@ func (r *reconciler) abandon(ctx context.Context, w *v1alpha1.Workspace) (bool, 
 	return err == nil, catalog.StoreProblem("abandoning the workspace", err)
 }
 
-// directoriesOf reads the directories of all workspaces that ever bore a name, the last changed first.
+// directoriesOf reads the directories of all workspaces that ever bore a name, the last bearer first. The time of a
+// head only breaks a tie, because a restore is followed by a commit to each directory, in any order.
 func (r *reconciler) directoriesOf(ctx context.Context, namespace, name string) ([]catalog.Directory, error) {
 	const doing = "looking for retained data"
 	ids, err := r.ListByPrefix(ctx, namespace, catalog.IDPrefix(records.KindWorkspace, name))
@@ -119,7 +120,9 @@ func (r *reconciler) directoriesOf(ctx context.Context, namespace, name string) 
 	if err := reads.Wait(); err != nil {
 		return nil, catalog.StoreProblem(doing, err)
 	}
-	slices.SortStableFunc(found, func(a, b catalog.Directory) int { return b.Head.Time.Compare(a.Head.Time) })
+	slices.SortStableFunc(found, func(a, b catalog.Directory) int {
+		return cmp.Or(b.Head.AssignedAt.Compare(a.Head.AssignedAt), b.Head.Time.Compare(a.Head.Time))
+	})
 	return found, nil
 }
 
