@@ -31,7 +31,8 @@ func (b *SnapshotBase) PulledFrom(image *ImageSource) *SnapshotBase {
 	if b.ImageToPull() == nil || image == nil {
 		return b
 	}
-	own, other := b.Image.digest(), image.digest()
+	own := b.Image.digest()
+	other := image.digest()
 	if own != other && own != "" && other != "" {
 		return b
 	}

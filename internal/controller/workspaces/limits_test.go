@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -158,4 +159,33 @@ func undeletablePackBlocksNothing(f *workspaces) {
 		f.Error("the purge is not retried")
 	}
 	f.expectFiles(f.snapshotOf(w, ""), "file")
+}
+
+// Back under its first repository, the larger workspace would pass for one whose maxSize has been lowered.
+func servedRepositoryLimitsSize(f *workspaces) {
+	const small, large = "example.org/small", "example.org/large"
+	rule := func(repository, maxSize string) v1alpha1.Rule {
+		return v1alpha1.Rule{Image: &v1alpha1.ImageRule{Reference: repository}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse(maxSize))}}
+	}
+	from := func(repository string) func(*v1alpha1.WorkspaceSpec) {
+		return func(s *v1alpha1.WorkspaceSpec) {
+			s.Image = &v1alpha1.ImageSource{Reference: repository + "@sha256:" + strings.Repeat("a", 64)}
+		}
+	}
+	p := &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: f.node.Name}}
+	p.Spec.Allow = []v1alpha1.Rule{rule(small, "16Mi"), rule(large, "64Mi")}
+	f.must(f.api.Create(f.Context(), p))
+	f.user.Policy = p.Name
+	w := f.filled("16Mi", from(small))
+
+	f.edit(w, from(large))
+	fork := f.createWorkspace("64Mi", forkOf(w, f.head(w).Newest()))
+	f.expectCondition(fork, ready, v1alpha1.ReasonPolicyDenied, "16Mi")
+	f.resize(w, "64Mi")
+	f.expectCondition(w, ready, v1alpha1.ReasonPolicyDenied, "16Mi")
+
+	f.open(w, "b")
+	if f.expectCondition(w, ready, mounted, ""); w.Status.Size.String() != "64Mi" {
+		f.Errorf("once the other repository has served the image, the status is %+v", w.Status)
+	}
 }

@@ -143,7 +143,7 @@ func (r *reconciler) authorize(ctx context.Context, w *v1alpha1.Workspace) (allo
 // decide returns the size and the history's budget that the policy allows for the base in a workspace's status.
 // size and budget are in bytes, or 0 for the default.
 func (p permission) decide(w *v1alpha1.Workspace, size, budget int64) (policy.Decision, error) {
-	decision, refusal := policy.CheckCopy(p.policy, w.Spec.Access, w, size, budget)
+	decision, refusal := policy.CheckSize(p.policy, w, size, budget)
 	return decision, access.Refused(refusal)
 }
 

@@ -55,6 +55,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 	for name, test := range map[string]func(*workspaces){
 		"a deletion waits for the final save":                 deletionWaits,
 		"the policy and the limit bound its size":             sizeIsCharged,
+		"naming another repository raises no maxSize":         servedRepositoryLimitsSize,
 		"growth is counted before the cache shows it":         growthRaces,
 		"the charges follow the store":                        chargesFollowTheStore,
 		"a growth stays charged if the status is not written": recordedGrowthStaysCharged,

@@ -67,6 +67,25 @@ func PredatesLimit(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace) bool {
 	return refusal != nil && CheckUse(p, w.Spec.Access, w) == nil
 }
 
+// CheckSize is [CheckCopy] for giving a workspace its size and its history's budget. While the policy allows the repository
+// that has served its image, the limits for that one apply too. Otherwise the owner could name a repository with higher
+// limits, grow, and return before anything is pulled, which [PredatesLimit] would take for a lowered maxSize.
+func CheckSize(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace, size, historyBudget int64) (Decision, *grant.Refusal) {
+	decision, refusal := CheckCopy(p, w.Spec.Access, w, size, historyBudget)
+	if refusal != nil || CheckUse(p, w.Spec.Access, w) != nil {
+		return decision, refusal
+	}
+	served, refusal := CheckCopy(p, w.Spec.Access, asServed(w), size, historyBudget)
+	if refusal != nil {
+		return Decision{}, refusal
+	}
+	decision.Size = min(decision.Size, served.Size)
+	if limit := served.HistoryBudget; limit > 0 && limit < grant.HistoryBudget(decision.Size, decision.HistoryBudget) {
+		decision.HistoryBudget = limit
+	}
+	return decision, nil
+}
+
 // asServed returns a snapshot or a workspace with the repository that has served its image. The changes can contain files
 // of that image, and a read pulls nothing, so merely naming an allowed repository must not reveal them.
 func asServed(stored any) any {
