@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
@@ -36,7 +35,7 @@ func newDeleteUser() *cobra.Command {
 		Short: "Delete a user's mounts, forks, workspaces, snapshots, retained data and Secrets",
 		Long: `delete-user deletes the MountBindings, Workspaces and MountSnapshots of a user, and purges their
 files and the user's retained data, which cannot be undone. It also deletes the mountable Secrets
-that a MountPolicy names with $(user). It prints those objects first, and then what remains. It
+that name the user as their owner. It prints those objects first, and then what remains. It
 waits until they are gone, and can be repeated. It never deletes a home folder.
 
 NAME is a user for whom a service acts, or with --author an account that creates its own objects.
@@ -83,7 +82,7 @@ func (o *deleteUserOptions) run(ctx context.Context, op *operation) error {
 	if err != nil {
 		return err
 	}
-	secrets, secretsErr := op.findUserSecrets(ctx, o.user.Name)
+	secrets, secretsErr := op.findUserSecrets(ctx, o.user)
 	if secretsErr != nil && !apierrors.IsForbidden(secretsErr) {
 		return secretsErr
 	}
@@ -226,13 +225,8 @@ func startsFromSnapshot(w *v1alpha1.Workspace, owned client.Objects) bool {
 	return slices.ContainsFunc(owned.Snapshots, isSnapshot) || slices.ContainsFunc(owned.Retained, isRetained)
 }
 
-// findUserSecrets returns the mountable Secrets that the policies of their namespaces give to this user alone. It reads
-// none of their data.
-func (s *session) findUserSecrets(ctx context.Context, user string) ([]metav1.PartialObjectMetadata, error) {
-	policies, err := listCustom[v1alpha1.MountPolicy](ctx, s, "", "mountpolicies")
-	if err != nil {
-		return nil, fmt.Errorf("list the MountPolicies: %w", err)
-	}
+// findUserSecrets returns the mountable Secrets that name the user as their owner. It reads none of their data.
+func (s *session) findUserSecrets(ctx context.Context, user client.User) ([]metav1.PartialObjectMetadata, error) {
 	api, err := metadata.NewForConfig(s.config)
 	if err != nil {
 		return nil, fmt.Errorf("create the client for Secrets: %w", err)
@@ -244,14 +238,7 @@ func (s *session) findUserSecrets(ctx context.Context, user string) ([]metav1.Pa
 	}
 	var found []metav1.PartialObjectMetadata
 	for _, secret := range mountable.Items {
-		if !strings.Contains(secret.Name, policy.EscapeUserInName(user)) { // which saves reading its namespace
-			continue
-		}
-		namespace, err := s.core.Namespaces().Get(ctx, secret.Namespace, metav1.GetOptions{})
-		if err != nil {
-			return nil, fmt.Errorf("read the namespace of the Secret %s: %w", secret.Name, err)
-		}
-		if policy.IsUsersSecret(policies, namespace, user, secret.Name) {
+		if policy.IsUsersSecret(&secret, user.Name, user.IsAuthor) {
 			found = append(found, secret)
 		}
 	}

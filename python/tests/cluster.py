@@ -65,8 +65,9 @@ class Cluster:
         spec = {"containers": [{"name": "main", "image": "busybox"}]}
         return self.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
-    def add_secret(self, name: str) -> None:
+    def add_secret(self, name: str, user: str) -> None:
         metadata = {"name": name, "labels": {"mounts.datalayer.io/mountable": "true"}}
+        metadata["annotations"] = {"mounts.datalayer.io/user": user, "mounts.datalayer.io/policy": "assistants"}
         self.create({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"KEY": "value"}})
 
     def objects(self, plural: str = "mountbindings") -> list[Json]:

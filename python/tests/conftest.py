@@ -147,7 +147,7 @@ def controllers(kubeconfig: str, tmp_path_factory: pytest.TempPathFactory) -> It
     cluster = Cluster(kubeconfig, NAMESPACE)
     cluster.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
     grant_rights(cluster)
-    cluster.add_secret("ada-keys")
+    cluster.add_secret("ada-keys", "ada")
     node = cluster.call("POST", "/api/v1/nodes", {"metadata": {"name": NODE}})
     cluster.call(
         "PUT", f"/api/v1/nodes/{NODE}/status", node | {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}

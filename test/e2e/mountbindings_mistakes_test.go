@@ -184,8 +184,11 @@ func sshAcceptsAMountedKey(t *testing.T, w *cowWorld) {
 	want, err := ssh.NewPublicKey(public)
 	must(t, err)
 	_, err = w.api.CoreV1().Secrets(runtimes).Create(t.Context(), &corev1.Secret{
-		ObjectMeta: metav1.ObjectMeta{Name: "keys-ada--40example.org", Labels: map[string]string{v1alpha1.MountableLabel: "true"}},
-		Data:       map[string][]byte{"id_ed25519": pem.EncodeToMemory(block)},
+		ObjectMeta: metav1.ObjectMeta{
+			Name: "keys-ada--40example.org", Labels: map[string]string{v1alpha1.MountableLabel: "true"},
+			Annotations: map[string]string{"mounts.datalayer.io/user": "ada@example.org", "mounts.datalayer.io/policy": v1alpha1.DefaultPolicy},
+		},
+		Data: map[string][]byte{"id_ed25519": pem.EncodeToMemory(block)},
 	}, metav1.CreateOptions{})
 	must(t, err)
 	asRoot := func(name string, runAsUser *int64) *corev1.Pod {

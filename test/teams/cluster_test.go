@@ -53,7 +53,7 @@ const (
 	values = `
 sharedVolume: {claimName: shared}
 credentials: true
-kinds: {git: {enabled: true}, nfs: {enabled: true}, image: {enabled: true}, bridge: {enabled: true}}
+kinds: {git: {enabled: true}, nfs: {enabled: true}, image: {enabled: true}, bridge: {enabled: true}, secret: {enabled: true}, bucket: {enabled: true}}
 relay: {host: relay.example.org}
 controller: {recheckInterval: 1s, labels: {example.org/project: ["system:serviceaccount:hub:hub"]}}`
 )

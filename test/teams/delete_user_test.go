@@ -29,14 +29,6 @@ func (f *fleet) inventory(t *testing.T) (names []string) {
 	return names
 }
 
-func (f *fleet) createSecrets(t *testing.T, namespace string, names ...string) {
-	t.Helper()
-	for _, name := range names {
-		secret := metav1.ObjectMeta{Namespace: namespace, Name: name, Labels: map[string]string{v1alpha1.MountableLabel: "true"}}
-		must(t, f.admin.Create(t.Context(), &corev1.Secret{ObjectMeta: secret}))
-	}
-}
-
 // createOthers creates what the deletion of the service's user "bucket" must leave. It starts from their snapshot.
 func (f *fleet) createOthers(t *testing.T, snapshot *v1alpha1.MountSnapshot) (directories []records.Series) {
 	derived := newWorkspace("red", "derived", served("bucket-2"))
@@ -48,8 +40,9 @@ func (f *fleet) createOthers(t *testing.T, snapshot *v1alpha1.MountSnapshot) (di
 	must(t, f.admin.Create(t.Context(), bindingOf(derived)))
 	must(t, f.admin.Delete(t.Context(), retained))
 	f.awaitRetained(t, retained)
-	f.createSecrets(t, "red", "git-bucket-2", "bucket-2-keys", "bucket-keys", "bucket")
-	f.createSecrets(t, "datalayer-runtimes", "git-bucket") // no policy with $(user) selects that namespace
+	f.createSecret(t, "red", "bucket-keys", nil)
+	f.createSecret(t, "red", "bucket-2-keys", ownedBy("bucket-2", "agents"))
+	f.createSecret(t, "red", "git-bucket", map[string]string{v1alpha1.AuthorAnnotation: "bucket"})
 	return directories
 }
 
@@ -72,7 +65,7 @@ func (f *fleet) deletesAUser(t *testing.T) {
 	orphan := f.createFilled(t, f.newFork(t, "deleted-fork", retained, retained.Spec.Access))
 	must(t, f.admin.Delete(t.Context(), retained))
 	f.awaitRetained(t, retained)
-	f.createSecrets(t, "blue", "git-bucket")
+	f.createSecret(t, "blue", "git-bucket", ownedBy(name, "agents"))
 	must(t, f.admin.Create(t.Context(), &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "writer"}}))
 	mounted := newWorkspace("blue", "mounted", served(name))
 	must(t, f.admin.Create(t.Context(), bindingOf(mounted)))

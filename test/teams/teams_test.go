@@ -43,6 +43,7 @@ func TestSeveralTeams(t *testing.T) {
 	run("each gets exactly what the policies allow", matrix)
 	run("no spelling of a source leaves its rule", spellings)
 	run("each user name has its own directory", userNames)
+	run("a longer name gets no directory of a shorter one", overlappingPatterns)
 	run("a label cannot widen a rule", labelValues)
 	run("no user can act as another", forgedIdentities)
 	run("a workspace is its user's", workspaces)
@@ -236,6 +237,23 @@ func userNames(t *testing.T, c *cluster) {
 		if o.Spec.User = ""; c.ask(t, hub(), o) != "" {
 			t.Errorf("an omitted user gets %s", source)
 		}
+	}
+}
+
+func overlappingPatterns(t *testing.T, c *cluster) {
+	c.allow(t, "work/$(user)/**")
+	c.allow(t, "work/$(user)-web")
+	gets := func(name, source string) bool {
+		o := request(hub(), "red-tools", c.pod(t, "red", "ada"), files(source))
+		o.Spec.User = name
+		return c.ask(t, user{}, o) != ""
+	}
+	await.Until(t, "Ada's second directory", func() bool { return gets("ada", "work/ada-web") })
+	if gets("ada-web", "work/ada-web") || gets("ada-web", "work/ada-web/src") {
+		t.Error("the user ada-web gets Ada's directory")
+	}
+	if !gets("ada-smith", "work/ada-smith") {
+		t.Error("the user ada-smith does not get their own directory")
 	}
 }
 

@@ -73,6 +73,7 @@ func TestManyUsers(t *testing.T) {
 	t.Run("an idle workspace is deleted, and comes back", f.expires)
 	t.Run("a deleted user leaves nothing", f.deletesAUser)
 	t.Run("idle workspaces cost nothing", f.staysIdle)
+	t.Run("a Secret reaches only the owner that it names", f.secretsNameTheirOwner)
 }
 
 func newFleet(t *testing.T) *fleet {

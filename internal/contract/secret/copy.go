@@ -9,7 +9,26 @@ const CopyPrefix = "copy-"
 // CopyName returns the name of a Pod's copy of the Secret original.
 func CopyName(podUID, original string) string { return CopyPrefix + podUID + "-" + original }
 
-// OriginalName is the inverse of CopyName. It returns name and false if name is not that of a copy.
-func OriginalName(podUID, name string) (original string, isCopy bool) {
-	return strings.CutPrefix(name, CopyName(podUID, ""))
+// Copy identifies one of a Pod's copies.
+type Copy struct {
+	Original string
+	// OwnerID is that of the owner whom the original must name, or "" if it need name none. It contains no dash.
+	OwnerID string
+}
+
+// Name returns the name of the copy. No Secret's name starts with a dash, so two copies never get the same name.
+func (c Copy) Name(podUID string) string {
+	if c.OwnerID == "" {
+		return CopyName(podUID, c.Original)
+	}
+	return CopyName(podUID, "-"+c.OwnerID+"-"+c.Original)
+}
+
+// ParseCopy is the inverse of [Copy.Name]. If name is not that of a copy, it returns it as the original.
+func ParseCopy(podUID, name string) (c Copy, isCopy bool) {
+	c.Original, isCopy = strings.CutPrefix(name, CopyName(podUID, ""))
+	if rest, hasOwner := strings.CutPrefix(c.Original, "-"); isCopy && hasOwner {
+		c.OwnerID, c.Original, _ = strings.Cut(rest, "-")
+	}
+	return c, isCopy
 }

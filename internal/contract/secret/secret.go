@@ -100,14 +100,14 @@ func (r *Reader) Read(ctx context.Context, ref Ref) (Data, error) {
 		// An empty UID would match an owner reference that has none.
 		return Data{}, refuse(nil, "the Secret %q cannot be read: the requesting Pod is unknown", ref.Name)
 	}
-	original, isCopy := OriginalName(ref.PodUID, ref.Name)
-	if ref.Namespace+"/"+original == r.StoreSecret {
+	duplicate, isCopy := ParseCopy(ref.PodUID, ref.Name)
+	if ref.Namespace+"/"+duplicate.Original == r.StoreSecret {
 		return Data{}, &RefusedError{Reason: ReservedMessage}
 	}
 	obj, err := r.Source.Secret(ctx, ref.Namespace, ref.Name)
 	switch {
 	case errors.Is(err, ErrNotFound) && isCopy:
-		return Data{}, refuse(err, "the Pod has no copy of the Secret %q: it must exist and have the label mounts.datalayer.io/mountable=true; the status of the MountBinding has details", original)
+		return Data{}, refuse(err, "the Pod has no copy of the Secret %q: it must exist and have the label mounts.datalayer.io/mountable=true, and a user's must name its owner; the status of the MountBinding has details", duplicate.Original)
 	case errors.Is(err, ErrNotFound):
 		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: create it with `node-mounts secret`", ref.Name)
 	case errors.Is(err, ErrForbidden):

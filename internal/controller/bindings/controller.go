@@ -47,6 +47,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
@@ -114,11 +115,11 @@ type shared struct {
 	client    client.Client // reads from the informer cache
 	apiReader client.Reader // reads from the API server
 
-	claims       objectMap[claimRef]                    // written by claimReconciler
-	credentials  credentialStore                        // written by credentialReconciler
-	secretCopies objectMap[map[string]secretCopyState]  // by the original's name; written by secretCopyReconciler
-	authors      objectMap[authorReview]                // written by authorReconciler
-	templates    objectMap[map[string]templateProgress] // by the template's digest; written by templateReconciler
+	claims       objectMap[claimRef]                        // written by claimReconciler
+	credentials  credentialStore                            // written by credentialReconciler
+	secretCopies objectMap[map[secret.Copy]secretCopyState] // by the original's name; written by secretCopyReconciler
+	authors      objectMap[authorReview]                    // written by authorReconciler
+	templates    objectMap[map[string]templateProgress]     // by the template's digest; written by templateReconciler
 
 	reservations reservations // written by grantReconciler
 

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -98,9 +99,9 @@ type desiredMount struct {
 	spec          mountSpec
 	managedSecret bool // credentialReconciler creates the mount's Secret
 
-	// original is the Secret that the spec names, if secretCopyReconciler decides how it is used.
-	original string
-	use      secretUse
+	// secretCopy is that of the Secret that the spec names, if secretCopyReconciler decides how it is used.
+	secretCopy secret.Copy
+	use        secretUse
 }
 
 // doesWithoutSecret reports whether the mount is granted and reported as usual although its Secret could not be copied.
@@ -350,16 +351,17 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 	}
 	needsBridgeToken := m.Kind == grant.KindBridge && m.Secret == "" && slices.Contains(s.EnabledKinds, m.Kind)
 	desired := desiredMount{Mount: m, spec: spec}
+	secretCopy := secret.Copy{Original: secretOf(m), OwnerID: spec.decision.SecretOwner.ID}
 	switch {
 	case spec.role() != "" || needsBridgeToken:
 		desired.managedSecret = true
 		desired.Secret = secretName(pod, spec.role(), m)
-	case s.mayNeedSecretCopy(pod, m) && !spec.decision.OwnedSecretOnly:
-		state, _ := s.secretCopyStateOf(pod, secretOf(m))
-		desired.original = secretOf(m)
+	case s.mayNeedSecretCopy(pod, m.Kind, secretCopy) && !spec.decision.OwnedSecretOnly:
+		state, _ := s.secretCopyStateOf(pod, secretCopy)
+		desired.secretCopy = secretCopy
 		desired.use = state.secretUse
 		if !state.direct {
-			desired.Secret = secretCopyName(pod, desired.original)
+			desired.Secret = secretCopy.Name(string(pod.UID))
 		}
 		if m.Kind == grant.KindSecret {
 			desired.SecretVersion = state.version
@@ -376,7 +378,7 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 	current := s.managedMounts(pod)
 	copying := map[string]bool{} // by request
 	for _, m := range desired {
-		awaitsFirstSync := m.original != "" && m.use == secretUse{}
+		awaitsFirstSync := m.secretCopy.Original != "" && m.use == secretUse{}
 		if awaitsFirstSync && !containsMount(current, m.Mount) {
 			copying[m.Request] = true
 		}
@@ -386,7 +388,7 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 			continue
 		}
 		lacksCredentials := m.managedSecret && !credentials[m.Secret].exists
-		lacksSecret := m.original != "" && !m.use.synced && !m.doesWithoutSecret()
+		lacksSecret := m.secretCopy.Original != "" && !m.use.synced && !m.doesWithoutSecret()
 		waiting := copying[m.Request] || lacksCredentials || lacksSecret
 		if !waiting || keepsMount(current, m.Mount) {
 			mounts = append(mounts, m.Mount)
@@ -409,7 +411,11 @@ func (s *shared) credentialProblems(pod *corev1.Pod, desired []desiredMount) (pr
 			problems = append(problems, m.spec.problem(c.refusal.Code, c.refusal.Message))
 		}
 		if m.use.problem != "" && !m.doesWithoutSecret() {
-			problems = append(problems, m.spec.problem(grant.CodeSecretRefused, m.use.problem))
+			message := m.use.problem
+			if metadata := m.spec.decision.SecretOwner.Metadata; metadata != "" {
+				message += "; if it is this user's own, it needs " + metadata
+			}
+			problems = append(problems, m.spec.problem(grant.CodeSecretRefused, message))
 		}
 	}
 	return problems

@@ -2,7 +2,6 @@ package bindings
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -10,6 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -126,29 +126,17 @@ func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, req
 	if usesDefaultSecret {
 		request.Secret = datalayer.BridgeSecretName(request.Source)
 	}
-	if secretOf(request.Mount) != "" {
-		request.SecretPatterns = s.secretPatterns(pod.Namespace)
-	}
 	decision, denial := policy.Check(p.policy, vars, request)
 	if usesDefaultSecret && decision.OwnedSecretOnly {
 		denial = &grant.Refusal{Code: grant.CodePolicyDenied, Message: fmt.Sprintf(
 			"the MountPolicy %s does not allow the Secret %s: add it to bridge.secretNames, or set secretName to one that the Pod owns",
 			p.policy.Name, request.Secret)}
 	}
+	if usesDefaultSecret && decision.SecretOwner.ID != "" { // Only secretCopyReconciler checks owners.
+		denial = &grant.Refusal{Code: grant.CodePolicyDenied, Message: fmt.Sprintf(
+			"the MountPolicy %s allows the Secret %s only to its owner: set secretName to it", p.policy.Name, request.Secret)}
+	}
 	return decision, denial
-}
-
-// secretPatterns returns the patterns for Secrets of all policies that select a namespace.
-func (s *shared) secretPatterns(name string) (patterns []v1alpha1.Pattern) {
-	namespace, known := s.namespaces.Get("", name).(*corev1.Namespace)
-	if !known { // no binding gets a new mount meanwhile
-		return nil
-	}
-	for _, p := range s.policies.List() {
-		patterns = append(patterns, policy.SecretPatterns(p.(*v1alpha1.MountPolicy), namespace)...)
-	}
-	slices.Sort(patterns) // the cache has no order, and one of them goes into the status
-	return patterns
 }
 
 // currentDecision infers a policy's decision from the Pod's grant. It stands in while the policy is unknown, so that a
@@ -156,7 +144,11 @@ func (s *shared) secretPatterns(name string) (patterns []v1alpha1.Pattern) {
 func (s *shared) currentDecision(pod *corev1.Pod, request policy.Request) policy.Decision {
 	decision := policy.Decision{Size: request.Size, OwnedSecretOnly: request.Secret != "" && s.grantReads(pod, request.Secret)}
 	for _, m := range s.managedMounts(pod) {
-		if m.Target == request.Target && request.SizeOmitted {
+		if m.Target != request.Target {
+			continue
+		}
+		decision.SecretOwner.ID = secretCopyOf(pod, m).OwnerID
+		if request.SizeOmitted {
 			decision.Size = min(m.Size, request.Size)
 		}
 	}
@@ -166,7 +158,7 @@ func (s *shared) currentDecision(pod *corev1.Pod, request policy.Request) policy
 // isControllerSecret reports whether the controller writes a Secret of this name for the Pod. A mount that named
 // one would get another Secret's content past the policy.
 func isControllerSecret(pod *corev1.Pod, name string) bool {
-	isCopy := strings.HasPrefix(name, secretCopyName(pod, ""))
+	isCopy := strings.HasPrefix(name, secret.CopyName(string(pod.UID), ""))
 	isSession := strings.HasPrefix(name, secretPrefix+string(pod.UID)+"-")
 	return isCopy || isSession
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 )
 
@@ -80,27 +81,29 @@ func TestARefusedMountLosesItsCopy(t *testing.T) {
 	f.expectCopy(pod, "keys", "")
 }
 
-func TestASecretThatAnotherPolicyGivesToAnotherUserIsNotCopied(t *testing.T) {
+func TestAnEntryThatOutlivesItsBindingGetsNoSecretOfAnotherOwner(t *testing.T) {
 	f := newFixture(t)
 	pod := f.createPod("pod")
 	f.allow(v1alpha1.Rule{Secret: &v1alpha1.SecretRule{Name: "$(user)-keys"}})
-	other := &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: "repositories"}}
-	other.Spec.Allow = []v1alpha1.Rule{{Git: &v1alpha1.GitRule{URL: "**", SecretNames: []string{"git-$(user)"}}}}
-	f.must(f.policies.Add(other))
-	f.createMountable("git-a-keys", "the token of a-keys")
-	o := f.createObject("o", byName(pod), secretMount("git-a-keys", "keys"))
-	f.update(o, func() { o.Spec.User = "git-a" })
-	f.expectCopy(pod, "git-a-keys", "")
-	f.expectRefused(pod, o, denied, "the pattern git-$(user) gives to others")
+	o := f.createObject("o", byName(pod), secretMount("openai-keys", "keys"))
+	f.update(o, func() { o.Spec.User = "openai" })
+	f.reconcile(f.secretCopies, pod)
+	f.expectGrant(pod, "keys")
 
-	other.Spec.NamespaceSelector.MatchLabels = map[string]string{"team": "elsewhere"}
-	f.expectCopy(pod, "git-a-keys", "the token of a-keys")
+	f.delete(o)
+	f.createMountable("openai-keys", "the company's")
+	f.reconcile(f.secretCopies, pod)
+	var secrets corev1.SecretList
+	f.must(f.api.List(f.Context(), &secrets))
+	if len(secrets.Items) != 1 {
+		t.Errorf("the Secrets are %+v, want only the original", secrets.Items)
+	}
 }
 
 func TestTheTokenOfAServiceAccountIsNotCopied(t *testing.T) {
 	token := newSecret("token", "value")
 	token.Type, token.Labels = corev1.SecretTypeServiceAccountToken, map[string]string{v1alpha1.MountableLabel: "true"}
-	if problem := whyNotMountable(namespace, token.Name, token); !strings.Contains(problem, "never copied") {
+	if problem := whyNotMountable(namespace, secret.Copy{Original: token.Name}, token); !strings.Contains(problem, "never copied") {
 		t.Errorf("the problem is %q", problem)
 	}
 }

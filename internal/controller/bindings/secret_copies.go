@@ -21,10 +21,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // An agent reads only the Secrets that a Pod owns. A MountBinding may name another Secret, the original, if that has
 // v1alpha1.MountableLabel. The controller then keeps a copy of it that the Pod owns, and the grant names the copy.
+//
+// If the original must name an owner, that owner's ID is part of the copy's name. An entry can therefore never read a
+// copy that was made for another mount of its Pod under other conditions, however late it is revoked.
 
 // maxSecretCopyBackoff is the longest interval between two reads of a Secret that the watch does not cover.
 const maxSecretCopyBackoff = time.Minute
@@ -41,7 +45,7 @@ type secretUse struct {
 	version string // the resource version of the original that the copy has, or ""
 }
 
-// secretCopyState is the state of one original for one Pod.
+// secretCopyState is the state of one copy of a Pod.
 type secretCopyState struct {
 	secretUse
 	watched string    // the original's resource version in the watch's cache before the last sync
@@ -58,20 +62,15 @@ func secretOf(m grant.Mount) string {
 	return m.Secret
 }
 
-func secretCopyName(pod *corev1.Pod, original string) string {
-	return secret.CopyName(string(pod.UID), original)
-}
-
-// mayNeedSecretCopy reports whether m, as a MountBinding specifies it, reads a Secret that the controller can copy.
-func (s *shared) mayNeedSecretCopy(pod *corev1.Pod, m grant.Mount) bool {
-	name := secretOf(m)
-	if !s.CopySecrets || name == "" {
+// mayNeedSecretCopy reports whether a mount of this kind reads a Secret, and the controller can make this copy of it.
+func (s *shared) mayNeedSecretCopy(pod *corev1.Pod, kind grant.Kind, c secret.Copy) bool {
+	if !s.CopySecrets || c.Original == "" {
 		return false
 	}
-	info, _ := m.Kind.Info()
-	kindReadsSecret := info.NeedsCredentials || m.Kind == grant.KindGit
-	nameFits := len(secretCopyName(pod, name)) <= validation.DNS1123SubdomainMaxLength
-	return kindReadsSecret && nameFits && slices.Contains(s.EnabledKinds, m.Kind)
+	info, _ := kind.Info()
+	kindReadsSecret := info.NeedsCredentials || kind == grant.KindGit
+	nameFits := len(c.Name(string(pod.UID))) <= validation.DNS1123SubdomainMaxLength
+	return kindReadsSecret && nameFits && slices.Contains(s.EnabledKinds, kind)
 }
 
 // grantReads reports whether a managed entry of a Pod's grant reads the named Secret.
@@ -79,22 +78,22 @@ func (s *shared) grantReads(pod *corev1.Pod, name string) bool {
 	return slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool { return secretOf(m) == name })
 }
 
-// secretCopyStateOf returns an original's state from memory. Until it is known, as after a restart, the entries
+// secretCopyStateOf returns a copy's state from memory. Until it is known, as after a restart, the entries
 // keep naming the Secret that they name, so that nothing is remounted.
-func (s *shared) secretCopyStateOf(pod *corev1.Pod, original string) (state secretCopyState, known bool) {
+func (s *shared) secretCopyStateOf(pod *corev1.Pod, c secret.Copy) (state secretCopyState, known bool) {
 	states, _ := s.secretCopies.get(pod)
-	state, known = states[original]
+	state, known = states[c]
 	if !known {
-		state.direct = s.grantReads(pod, original)
-		state.version = s.grantedVersion(pod, original)
+		state.direct = s.grantReads(pod, c.Original)
+		state.version = s.grantedVersion(pod, c)
 	}
 	return state, known
 }
 
 // grantedVersion returns the version of an original that a Pod's grant has announced, or "".
-func (s *shared) grantedVersion(pod *corev1.Pod, original string) string {
+func (s *shared) grantedVersion(pod *corev1.Pod, c secret.Copy) string {
 	for _, m := range s.managedMounts(pod) {
-		if m.Kind == grant.KindSecret && originalOf(pod, m) == original {
+		if m.Kind == grant.KindSecret && secretCopyOf(pod, m) == c {
 			return m.SecretVersion
 		}
 	}
@@ -144,14 +143,14 @@ func (r *secretCopyReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 	if err := r.adoptSecrets(ctx, &r.written, secret.CopyPrefix, pod.Namespace); err != nil {
 		return ctrl.Result{}, err
 	}
-	states := map[string]secretCopyState{}
+	states := map[secret.Copy]secretCopyState{}
 	var deadlines []time.Time
 	var used []string
-	for _, original := range r.originals(&pod, desired.mounts) {
-		state := r.syncIfDue(ctx, &pod, original)
-		states[original] = state
+	for c := range r.copiesToSync(&pod, desired.mounts) {
+		state := r.syncIfDue(ctx, &pod, c)
+		states[c] = state
 		if !state.direct {
-			used = append(used, secretCopyName(&pod, original))
+			used = append(used, c.Name(string(pod.UID)))
 		}
 		if !state.retryAt.IsZero() && !podinfo.IsFinished(&pod) {
 			deadlines = append(deadlines, state.retryAt)
@@ -169,34 +168,34 @@ func (r *secretCopyReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 	return r.requeueAtFirst(append(deadlines, deletions...)), nil
 }
 
-// originals returns the names of the Secrets to sync for a Pod. They include those of entries whose
-// revocation is waiting for the grace period.
-func (r *secretCopyReconciler) originals(pod *corev1.Pod, desired []desiredMount) (names []string) {
+// copiesToSync returns the set of a Pod's copies. It includes those of entries whose revocation is waiting for the
+// grace period.
+func (r *secretCopyReconciler) copiesToSync(pod *corev1.Pod, desired []desiredMount) map[secret.Copy]bool {
+	copies := map[secret.Copy]bool{}
 	for _, m := range desired {
-		if m.original != "" {
-			names = append(names, m.original)
+		if m.secretCopy.Original != "" {
+			copies[m.secretCopy] = true
 		}
 	}
 	for _, m := range r.managedMounts(pod) {
-		if original, isCopy := secret.OriginalName(string(pod.UID), m.Secret); isCopy {
-			names = append(names, original)
+		if c, isCopy := secret.ParseCopy(string(pod.UID), m.Secret); isCopy {
+			copies[c] = true
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return copies
 }
 
 // syncIfDue syncs an original if it is new, has changed or is due for a retry, and returns its state.
-func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, original string) secretCopyState {
-	state, known := r.secretCopyStateOf(pod, original)
+func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, c secret.Copy) secretCopyState {
+	state, known := r.secretCopyStateOf(pod, c)
 	watched := ""
-	if o, reported := r.watch.Get(pod.Namespace, original).(client.Object); reported {
+	if o, reported := r.watch.Get(pod.Namespace, c.Original).(client.Object); reported {
 		watched = o.GetResourceVersion()
 	}
 	hasChanged := !known || watched != state.watched
 	isRetryDue := !state.retryAt.IsZero() && !r.Clock.Now().Before(state.retryAt)
 	if hasChanged || isRetryDue {
-		use := r.sync(ctx, pod, original, state.secretUse)
+		use := r.sync(ctx, pod, c, state.secretUse)
 		// After a failure no event may follow: a Secret without the label is not watched, and may yet be created with
 		// the Pod as its owner.
 		failed := !use.synced || use.problem != ""
@@ -204,7 +203,7 @@ func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, o
 		state = secretCopyState{secretUse: use, watched: watched, poll: failed || watchIsBehind, backoff: state.backoff}
 	}
 	// The copies are not watched either. If a user deletes one, the only sign is that the agent refuses the mount.
-	needsRetry := state.poll || r.agentRefuses(pod, original)
+	needsRetry := state.poll || r.agentRefuses(pod, c.Original)
 	switch {
 	case !needsRetry:
 		state.retryAt, state.backoff = time.Time{}, 0
@@ -219,26 +218,27 @@ func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, o
 func (r *secretCopyReconciler) agentRefuses(pod *corev1.Pod, original string) bool {
 	status, _ := r.agentStatus(pod)
 	return slices.ContainsFunc(r.managedMounts(pod), func(m grant.Mount) bool {
-		return originalOf(pod, m) == original && status.Failed[m.Target] == grant.CodeSecretRefused
+		return secretCopyOf(pod, m).Original == original && status.Failed[m.Target] == grant.CodeSecretRefused
 	})
 }
 
-// originalOf returns the Secret that a grant entry reads, directly or through a copy, or "".
-func originalOf(pod *corev1.Pod, m grant.Mount) string {
-	original, _ := secret.OriginalName(string(pod.UID), secretOf(m))
-	return original
+// secretCopyOf returns the Secret that a grant entry reads, directly or through a copy, or the zero value.
+func secretCopyOf(pod *corev1.Pod, m grant.Mount) secret.Copy {
+	c, _ := secret.ParseCopy(string(pod.UID), secretOf(m))
+	return c
 }
 
 // sync reads an original, and writes or deletes the Pod's copy. previous is how the Pod has used the original so far.
-func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, name string, previous secretUse) secretUse {
+func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secret.Copy, previous secretUse) secretUse {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
+	name, duplicate := c.Original, c.Name(string(pod.UID))
 	needsNoCopy := secretUse{direct: true, synced: true}
 	original, err := r.Secrets.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	switch {
 	case apierrors.IsNotFound(err):
 		original = nil
-	case apierrors.IsForbidden(err) && !r.grantReads(pod, secretCopyName(pod, name)):
+	case apierrors.IsForbidden(err) && !r.grantReads(pod, duplicate):
 		return needsNoCopy // the agent checks that the Pod owns it
 	case err != nil:
 		log.FromContext(ctx).Error(err, "failed to read a Secret")
@@ -249,11 +249,10 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, name s
 	case isOwnedBy(original, pod):
 		return needsNoCopy
 	}
-	problem := whyNotMountable(pod.Namespace, name, original)
+	problem := whyNotMountable(pod.Namespace, c, original)
 	if problem != "" && previous.direct { // a mount may outlive the Pod's own Secret, and the agent reports if it does not
 		return needsNoCopy
 	}
-	duplicate := secretCopyName(pod, name)
 	r.written.set(client.ObjectKeyFromObject(pod), duplicate, credential{exists: true})
 	if problem != "" {
 		err := r.deleteCopy(ctx, pod.Namespace, duplicate)
@@ -283,7 +282,8 @@ func isOwnedBy(s *corev1.Secret, pod *corev1.Pod) bool {
 func isPod(owner metav1.OwnerReference) bool { return owner.APIVersion == "v1" && owner.Kind == "Pod" }
 
 // whyNotMountable explains why a Secret may not be copied, or returns "". original is nil if it does not exist.
-func whyNotMountable(namespace, name string, original *corev1.Secret) string {
+func whyNotMountable(namespace string, c secret.Copy, original *corev1.Secret) string {
+	name := c.Original
 	label := fmt.Sprintf("`kubectl label secret %s -n %s --overwrite %s=true`", name, namespace, v1alpha1.MountableLabel)
 	switch {
 	case original == nil || original.DeletionTimestamp != nil:
@@ -294,6 +294,8 @@ func whyNotMountable(namespace, name string, original *corev1.Secret) string {
 		return "the Secret " + name + " holds the token of a service account, which is never copied: name another one"
 	case original.Labels[v1alpha1.MountableLabel] != "true":
 		return "the Secret " + name + " is not labelled as mountable: run " + label
+	case c.OwnerID != "" && !policy.NamesOwner(original, c.OwnerID):
+		return "the Secret " + name + " does not name this owner"
 	}
 	return ""
 }

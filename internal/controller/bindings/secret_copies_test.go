@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 func secretMount(name, target string) v1alpha1.Mount {
@@ -23,6 +24,10 @@ func secretMount(name, target string) v1alpha1.Mount {
 
 func newSecret(name, value string) *corev1.Secret {
 	return &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Data: map[string][]byte{"key": []byte(value)}}
+}
+
+func secretCopyName(pod *corev1.Pod, original string) string {
+	return secret.CopyName(string(pod.UID), original)
 }
 
 // createMountable creates an opted-in Secret that the watch has reported.

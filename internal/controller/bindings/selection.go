@@ -68,7 +68,7 @@ func (s *shared) indexes() []index {
 		{&corev1.Pod{}, podsBySecret, func(o client.Object) (names []string) {
 			pod := o.(*corev1.Pod)
 			for _, m := range s.managedMounts(pod) {
-				if name := originalOf(pod, m); name != "" {
+				if name := secretCopyOf(pod, m).Original; name != "" {
 					names = append(names, name)
 				}
 			}

@@ -24,7 +24,7 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 		if granted.Workspace == "" {
 			return granted, refusalOf(access.Problemf(v1alpha1.ReasonInProgress, "waiting for the controller to list the Workspaces"))
 		}
-		granted.Secret = originalOf(pod, granted)
+		granted.Secret = secretCopyOf(pod, granted).Original
 		granted.Missing = ""
 		return granted, admission{}
 	}
@@ -63,7 +63,7 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 	switch {
 	case keepsSource && granted.Source != m.Source:
 		m.Source, a.pin = splitPin(w, granted.Source)
-		m.Secret = originalOf(pod, granted)
+		m.Secret = secretCopyOf(pod, granted).Original
 	case !keepsSource && w.Status.ImageDigest != "" && grant.ImageDigest(m.Source) == "":
 		a.pin = "@" + w.Status.ImageDigest
 	}
@@ -107,7 +107,7 @@ func (s *shared) grantedWorkspace(pod *corev1.Pod, spec mountSpec) grant.Mount {
 func (s *shared) isGrantedAlready(pod *corev1.Pod, spec mountSpec, a admission) bool {
 	granted, desired := s.grantedWorkspace(pod, spec), a.cleaned
 	sameWorkspace := granted.Workspace == desired.Workspace && granted.Size == desired.Size
-	sameSource := granted.Source == desired.Source+a.pin && originalOf(pod, granted) == desired.Secret
+	sameSource := granted.Source == desired.Source+a.pin && secretCopyOf(pod, granted).Original == desired.Secret
 	sameOptions := granted.AllowExec == desired.AllowExec && granted.Owner == desired.Owner
 	return sameWorkspace && sameSource && sameOptions
 }

@@ -25,7 +25,7 @@ func newSecret(name, value string) *corev1.Secret {
 func (c cluster) mountable(name, value string) *corev1.Secret {
 	c.Helper()
 	s := newSecret(name, value)
-	s.Labels = map[string]string{v1alpha1.MountableLabel: "true"}
+	s.Labels = map[string]string{v1alpha1.MountableLabel: "true", userLabel: "ada"}
 	c.must(c.Create(c.Context(), s))
 	return s
 }
@@ -77,7 +77,7 @@ func copyFollowsOriginal(c issuing) {
 	c.patch(original, `{"stringData": {"key": %q}}`, canary+"two")
 	c.session(p, "keys", hasValue("two"))
 
-	c.patch(original, `{"metadata": {"labels": null}}`)
+	c.patch(original, `{"metadata": {"labels": {%q: null}}}`, v1alpha1.MountableLabel)
 	c.waitForDeletion(s)
 	c.waitForCondition(o, "SecretRefused", "keys: the Secret keys-ada is not labelled as mountable: run `kubectl label")
 	c.waitForWarning(p, "photos: the Secret keys-ada is not labelled as mountable")

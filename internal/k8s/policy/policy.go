@@ -35,8 +35,8 @@ type Request struct {
 	Snapshot, Workspace string
 	// isFork means that no rule shares Workspace. A generated name can match a pattern that its parent's does not.
 	isFork bool
-	// SecretPatterns are those of the namespace's policies, from [SecretPatterns]. Check adds those of its own policy.
-	SecretPatterns []v1alpha1.Pattern
+	// secretTemplate is the mount's name for its Secret, before its variables were expanded.
+	secretTemplate string
 	// AnySecret means that the source needs credentials, but the Secret is not known. The rule must then list at least
 	// one in its secretNames.
 	AnySecret bool
@@ -51,6 +51,8 @@ type Decision struct {
 	// OwnedSecretOnly means that a bridge's Secret must not be copied for the Pod. It can then be used only if the
 	// Pod owns it, and never reveals its content.
 	OwnedSecretOnly bool
+	// SecretOwner is whom the Secret must name, or else it must not be copied for the Pod.
+	SecretOwner SecretOwner
 }
 
 // Selects reports whether the policy applies in a namespace with these labels. An invalid selector selects none.
@@ -76,23 +78,34 @@ const Hint = ": `node-mounts can-i` lists what it allows"
 func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant.Refusal) {
 	var reason string // why the first rule for this source does not allow the request
 	var allowsOwnedSecret bool
-	r.SecretPatterns = slices.Concat(r.SecretPatterns, secretPatterns(p))
+	var conditional *Decision // of the first rule that allows the request if the Secret names its owner
 	for i, allowed := range p.Spec.Allow {
 		rule := allowed.Flat()
 		if rule.Kind != r.Kind || !matchSource(rule.Source, vars, r.Kind, r.Source) {
 			continue
 		}
 		forbidden, needed := exceededLimit(rule, vars, r)
+		rival := findRival(p, rule, vars)
 		switch {
+		case rival != "":
+			reason = cmp.Or(reason, explain("because the pattern "+rival+" gives it to another user", i, "a pattern that no other one overlaps"))
 		case forbidden != "":
 			reason = cmp.Or(reason, explain(forbidden, i, needed))
 		case r.Secret == "" || matchName(rule.Secrets, vars, r.Secret):
-			return decide(rule, r), nil
+			decision := decide(rule, r)
+			decision.SecretOwner = requiredOwner(p.Name, rule, vars, r)
+			if decision.SecretOwner.ID == "" {
+				return decision, nil
+			}
+			conditional = cmp.Or(conditional, &decision)
 		case r.Kind == grant.KindBridge:
 			allowsOwnedSecret = true // A later rule may still allow the Secret itself.
 		default:
 			reason = cmp.Or(reason, explain("with the Secret "+r.Secret, i, "it in "+r.Kind.Name()+".secretNames"))
 		}
+	}
+	if conditional != nil {
+		return *conditional, nil
 	}
 	if allowsOwnedSecret {
 		return Decision{OwnedSecretOnly: true}, nil
@@ -157,10 +170,7 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden
 	listed := func(values []string, value string) bool {
 		return value == "" || slices.Contains(values, value) || slices.Contains(values, "*")
 	}
-	secret, rival := ambiguousSecret(rule, vars, r)
 	switch {
-	case rival != "":
-		return "with the Secret " + secret + ", which the pattern " + rival + " gives to others", "its name, or a pattern for it that no other one overlaps"
 	case r.Kind == grant.KindImage && rule.Source == anySegments && vars.IsAuthor: // the CRD refuses other wildcards there
 		return "for a user", "the registry in image.reference"
 	case r.Mode == grant.ReadWrite && !info.ReadOnly && rule.ReadOnly:

@@ -1,6 +1,8 @@
 package policy
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -10,71 +12,90 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// IsUsersSecret reports whether the policies that select a namespace name a Secret with $(user), and so give it to this
-// user. It is false if one of them also names it for everyone, as "bucket-keys" is although a user is called "bucket",
-// or gives it to another user too.
-func IsUsersSecret(policies []v1alpha1.MountPolicy, namespace metav1.Object, user, name string) bool {
-	var patterns []v1alpha1.Pattern
-	for i := range policies {
-		patterns = append(patterns, SecretPatterns(&policies[i], namespace)...)
-	}
-	isNamed := slices.ContainsFunc(patterns, func(pattern v1alpha1.Pattern) bool {
-		expanded, err := Variables{User: user}.ExpandName(pattern)
-		return err == nil && expanded == name
-	})
-	return isNamed && findRival(patterns, Variables{User: user, Namespace: namespace.GetName()}, name) == ""
+// A Secret's name does not show whose it is: "$(user)-keys" is "openai-keys" for a user who calls themselves "openai".
+// So a Secret that is reached through a variable must name its owner. An author's has v1alpha1.AuthorAnnotation.
+const (
+	// userAnnotation names the service's user who owns a Secret.
+	userAnnotation = "mounts.datalayer.io/user"
+	// policyAnnotation lists the MountPolicies, separated by commas, whose services mean that user by that name.
+	policyAnnotation = "mounts.datalayer.io/policy"
+)
+
+// SecretOwner is the owner whom a Secret must name. The zero value requires none.
+type SecretOwner struct {
+	// ID is a digest that can be part of an object's name.
+	ID string
+	// Metadata describes the annotations or the label with which a Secret names this owner.
+	Metadata string
 }
 
-// findRival returns a pattern that shows a Secret to be not only this user's, or "". A user's name can have a part of a
-// pattern: "git-a-keys" is git-$(user) for "a-keys", and $(user)-keys for "git-a". Nothing says whose it is then. Nor is
-// "bucket-keys" the Secret of a user called "bucket", if a rule lists that name.
-func findRival(patterns []v1alpha1.Pattern, vars Variables, name string) v1alpha1.Pattern {
-	anyone := Variables{Namespace: vars.Namespace}
-	for _, pattern := range patterns {
-		if listed, err := anyone.ExpandName(pattern); err == nil && listed == name {
-			return pattern
-		}
-		prefix, suffix, hasUser := strings.Cut(pattern, "$(user)")
-		rest, hasPrefix := strings.CutPrefix(name, prefix)
-		owner, hasSuffix := strings.CutSuffix(rest, suffix)
-		matches := hasUser && hasPrefix && hasSuffix
-		if matches && owner != "" && owner != EscapeUserInName(vars.User) {
-			return pattern
-		}
-	}
-	return ""
+func newSecretOwner(format string, args ...any) SecretOwner {
+	metadata := fmt.Sprintf(format, args...)
+	digest := sha256.Sum256([]byte(metadata))
+	return SecretOwner{ID: fmt.Sprintf("%x", digest[:16]), Metadata: metadata}
 }
 
-// ambiguousSecret returns the request's Secret and the result of findRival, if the rule allows that Secret only because
-// of the user's name. Otherwise rival is "".
-func ambiguousSecret(rule v1alpha1.FlatRule, vars Variables, r Request) (secret string, rival v1alpha1.Pattern) {
-	secret, allowed := r.Secret, rule.Secrets
+func authorAsOwner(name string) SecretOwner {
+	return newSecretOwner("the annotation %s=%q", v1alpha1.AuthorAnnotation, name)
+}
+
+func userAsOwner(name, policy string) SecretOwner {
+	return newSecretOwner("the annotations %s=%q and %s=%q", userAnnotation, name, policyAnnotation, policy)
+}
+
+func labelAsOwner(key, value string) SecretOwner {
+	return newSecretOwner("the label %s=%q", key, value)
+}
+
+// NamesOwner reports whether a Secret names the owner with this [SecretOwner.ID].
+func NamesOwner(secret metav1.Object, id string) bool {
+	annotations := secret.GetAnnotations()
+	owners := []SecretOwner{authorAsOwner(annotations[v1alpha1.AuthorAnnotation])}
+	for policy := range strings.SplitSeq(annotations[policyAnnotation], ",") {
+		owners = append(owners, userAsOwner(annotations[userAnnotation], strings.TrimSpace(policy)))
+	}
+	for key, value := range secret.GetLabels() {
+		owners = append(owners, labelAsOwner(key, value))
+	}
+	return slices.ContainsFunc(owners, func(owner SecretOwner) bool { return owner.ID == id })
+}
+
+// IsUsersSecret reports whether a Secret names an author, or a service's user under any policy. name must not be empty.
+func IsUsersSecret(secret metav1.Object, name string, isAuthor bool) bool {
+	if isAuthor {
+		return secret.GetAnnotations()[v1alpha1.AuthorAnnotation] == name
+	}
+	return secret.GetAnnotations()[userAnnotation] == name
+}
+
+// ownerImpliedBy returns the owner that the variables in a pattern, or in a mount's name for a Secret, stand for.
+func (v Variables) ownerImpliedBy(pattern, policy string) SecretOwner {
+	hasUser := strings.Contains(pattern, "$(user)")
+	keys := LabelKeys(pattern)
+	switch {
+	case hasUser && v.IsAuthor:
+		return authorAsOwner(v.User)
+	case hasUser:
+		return userAsOwner(v.User, policy)
+	case len(keys) > 0:
+		return labelAsOwner(keys[0], v.Labels[keys[0]])
+	}
+	return SecretOwner{}
+}
+
+// requiredOwner returns the owner whom the Secret of a request must name, given the rule that allows the request.
+func requiredOwner(policy string, rule v1alpha1.FlatRule, vars Variables, r Request) SecretOwner {
+	name, patterns := r.Secret, rule.Secrets
 	if r.Kind == grant.KindSecret {
-		secret, allowed = r.Source, []v1alpha1.Pattern{rule.Source}
+		name, patterns = r.Source, []v1alpha1.Pattern{rule.Source}
 	}
-	anyone := vars
-	anyone.User = ""
-	if !matchName(allowed, vars, secret) || matchName(allowed, anyone, secret) {
-		return secret, ""
-	}
-	return secret, findRival(r.SecretPatterns, vars, secret)
-}
-
-// SecretPatterns returns the patterns of the Secrets that a policy allows in a namespace, as files or as credentials.
-func SecretPatterns(p *v1alpha1.MountPolicy, namespace metav1.Object) []v1alpha1.Pattern {
-	if !Selects(p, namespace.GetLabels()) {
-		return nil
-	}
-	return secretPatterns(p)
-}
-
-func secretPatterns(p *v1alpha1.MountPolicy) (patterns []v1alpha1.Pattern) {
-	for _, rule := range p.Spec.Allow {
-		flat := rule.Flat()
-		patterns = append(patterns, flat.Secrets...)
-		if flat.Kind == grant.KindSecret {
-			patterns = append(patterns, flat.Source)
+	if isForEveryone := matchName(patterns, Variables{Namespace: vars.Namespace}, name); !isForEveryone {
+		for _, pattern := range patterns {
+			if matchName([]v1alpha1.Pattern{pattern}, vars, name) {
+				return vars.ownerImpliedBy(pattern, policy)
+			}
 		}
 	}
-	return patterns
+	// A service that asks for "$(user)-keys" means the user's own Secret, even if its policy allows all.
+	return vars.ownerImpliedBy(r.secretTemplate, policy)
 }

@@ -79,6 +79,10 @@ func isLowerOrDigit(c byte) bool {
 // Request expands the variables of an entry from [v1alpha1.Mount.Grant] or [v1alpha1.Mount.FromSnapshot], and cleans it. The
 // caller sets Role, and calls [Request.StartFrom].
 func (v Variables) Request(m grant.Mount) (Request, *grant.Refusal) {
+	secretTemplate := m.Secret
+	if m.Kind == grant.KindSecret {
+		secretTemplate = m.Source
+	}
 	var err error
 	m.Source, err = v.ExpandSource(m.Kind, m.Source)
 	if err != nil {
@@ -90,7 +94,7 @@ func (v Variables) Request(m grant.Mount) (Request, *grant.Refusal) {
 	}
 	cleaned, err := grant.Clean(m)
 	refusal, _ := errors.AsType[*grant.Refusal](err)
-	return Request{Mount: cleaned, SizeOmitted: m.Size == 0}, refusal
+	return Request{Mount: cleaned, SizeOmitted: m.Size == 0, secretTemplate: secretTemplate}, refusal
 }
 
 // ExpandSource replaces the variables in a source, or in a pattern for sources. A variable without a usable value

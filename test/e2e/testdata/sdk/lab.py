@@ -58,5 +58,6 @@ class User:
 
     def set_keys(self, **keys):
         metadata = {"name": f"{self.name}-keys", "labels": {"mounts.datalayer.io/mountable": "true"}}
+        metadata["annotations"] = {"mounts.datalayer.io/user": self.name, "mounts.datalayer.io/policy": "coding-agent"}
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys}
         kubectl("apply", "--server-side", "-f", "-", input=json.dumps(secret))
