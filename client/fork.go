@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/rand"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
 const (
@@ -23,7 +24,8 @@ const (
 
 // ForkOptions are the settings of a fork, which are all optional.
 type ForkOptions struct {
-	// Name is that of the fork's Workspace, which must not exist yet. By default, it is generated.
+	// Name must be free. By default, it is generated. If the name of the forked workspace is from [ObjectName], this
+	// is a plain name of the same user.
 	Name string
 	// Target defaults to the last target of the workspace that is forked.
 	Target string
@@ -86,8 +88,9 @@ func (c *Workspaces) forkBinding(ctx context.Context, of Checkpoint, pod PodRef,
 	if target == "" {
 		return nil, fmt.Errorf("the fork needs a target, because the workspace %s has never been mounted", origin.Name)
 	}
-	prefix := strings.ReplaceAll(fmt.Sprintf("%.52s-fork-", origin.Name), ".", "-")
-	name := cmp.Or(options.Name, prefix+rand.String(nameSuffixLength))
+	userPrefix, plain := objectname.Split(origin.Name)
+	prefix := strings.ReplaceAll(fmt.Sprintf("%.52s-fork-", plain), ".", "-")
+	name := userPrefix + cmp.Or(options.Name, prefix+rand.String(nameSuffixLength))
 	if err := c.checkNameIsFree(ctx, of.Namespace, name); err != nil {
 		return nil, err
 	}

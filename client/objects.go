@@ -16,6 +16,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
 
@@ -29,9 +30,9 @@ type MountError struct {
 	Message string // for people
 }
 
-// Error returns the reason, the target and the message.
+// Error returns the reason, the target and the message, with plain names in place of those from [ObjectName].
 func (e *MountError) Error() string {
-	message := cmp.Or(e.Message, v1alpha1.Explain(e.Reason).Meaning)
+	message := cmp.Or(objectname.PlainText(e.Message), v1alpha1.Explain(e.Reason).Meaning)
 	if e.Target == "" {
 		return e.Reason + ": " + message
 	}

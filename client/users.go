@@ -12,6 +12,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
 
@@ -27,13 +28,31 @@ type User struct {
 	Name string
 	// IsAuthor is true if Name is that of spec.author, and false if it is the spec.user that a service has set.
 	IsAuthor bool
+	// Policy selects the objects under one MountPolicy, or under all if it is "". A service sets its own, because
+	// another service may have a different user with the same name.
+	Policy string
 }
 
 // Owns reports whether an object with this access is the user's.
 func (u User) Owns(a v1alpha1.Access) bool {
 	hasAuthor := a.Author != nil
-	return u.Name != "" && u.Name == a.UserName() && u.IsAuthor == hasAuthor
+	isSameUser := u.Name != "" && u.Name == a.UserName() && u.IsAuthor == hasAuthor
+	hasPolicy := u.Policy == "" || u.Policy == a.PolicyName()
+	return isSameUser && hasPolicy
 }
+
+// ObjectName returns the name of the Workspace or MountSnapshot that a service's user calls name, which no other user
+// can take. The mounts and calls of this package take the names of objects, so pass each of a user's names through it.
+// For an author, or without a user, it returns name.
+func ObjectName(a v1alpha1.Access, name string) string {
+	if a.Author != nil {
+		return name
+	}
+	return objectname.Prefix(a.PolicyName(), a.User) + name
+}
+
+// PlainName is the inverse of [ObjectName], for showing a name to its user.
+func PlainName(object string) string { return objectname.Plain(object) }
 
 func (u User) selector() fields.Selector {
 	if u.IsAuthor {

@@ -25,7 +25,8 @@ var ErrTemporary = errors.New("is temporary, so its files cannot be retained")
 // Workspaces manages writable copies that outlive their Pods. Its permissions and errors are those of [MountBindings].
 //
 // To create or continue one, give its mount a [v1alpha1.WorkspaceTemplate], and call [MountBindings.Apply]. To take a
-// snapshot of one or of a checkpoint, set [v1alpha1.MountSnapshotSpec.Workspace].
+// snapshot of one or of a checkpoint, set [v1alpha1.MountSnapshotSpec.Workspace]. A service gets the names of its
+// users' workspaces from [ObjectName].
 type Workspaces struct {
 	// Progress, unless nil, is called with each version during a wait. A long save or restore has Status.TotalBytes.
 	Progress func(*v1alpha1.Workspace)

@@ -16,9 +16,9 @@ ATTEMPTS = [  # These stand in for a model. Put your coding agent's command here
     "sed -i 's/buffal|/buffal|her|/' inflection/__init__.py",
     "sed -i 's/buffal|potat|tomat/her/' inflection/__init__.py",
 ]
-home = Workspace("agent", "ada-home", size="256Mi")
+home = Workspace("agent", "home", size="256Mi")
 keys = Secret("keys", "ada-keys")
-app = Workspace("app", "ada-app", git=REPOSITORY, ref="0.5.1", size="256Mi")
+app = Workspace("app", "app", git=REPOSITORY, ref="0.5.1", size="256Mi")
 
 
 def summary(tests):  # pytest's last line, without the duration

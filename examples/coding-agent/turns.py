@@ -10,7 +10,7 @@ from node_mounts.sandboxes import AsyncSandbox, AsyncSandboxClient
 REPOSITORY = "https://github.com/jpvanhal/inflection.git"
 INSTALL = "python3 -m venv .git/venv && .git/venv/bin/pip install --quiet --use-pep517 --editable . pytest"
 TEST = ".git/venv/bin/pytest --quiet -p no:cacheprovider test_*.py"
-app = Workspace("app", "ada-turns", git=REPOSITORY, ref="0.5.1", size="256Mi")
+app = Workspace("app", "turns", git=REPOSITORY, ref="0.5.1", size="256Mi")
 
 
 @function_tool

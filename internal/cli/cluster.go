@@ -74,6 +74,7 @@ type session struct {
 	agents    *agentclient.Cluster
 	namespace string // "" means all namespaces
 	names     grant.Names
+	actsFor   client.User // the service's user in --user, or the zero value
 	// clusterArgs and prefixArg repeat the user's --context, --kubeconfig and --annotation-prefix
 	// for commands suggested in hints. Each is empty or starts with a space.
 	clusterArgs, prefixArg string

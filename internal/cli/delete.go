@@ -10,6 +10,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
 // defaultDeleteWait covers a final save and the removal of a large directory.
@@ -40,6 +41,7 @@ A workspace that a Pod has is deleted once it is unmounted. Copies of a snapshot
 	cmd.Flags().BoolVar(&o.retain, "retain", false, "retain the files, so that a recreated object adopts them")
 	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the object is gone; --wait=false returns at once")
 	o.addTimeoutFlag(cmd, defaultDeleteWait)
+	o.addUserFlags(cmd)
 	o.clusterFlags.addFlags(cmd)
 	return cmd
 }
@@ -55,13 +57,16 @@ func (o *deleteOptions) run(cmd *cobra.Command, args []string) error {
 	default:
 		return cmdline.Usage(fmt.Errorf("%.80q is neither workspace nor snapshot", kind), "")
 	}
-	return o.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, op *operation) error { return remove(ctx, op, name) })
+	return o.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, op *operation) error { return remove(ctx, op, op.objectName(name)) })
 }
 
 func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name string) error {
 	workspaces := op.workspaces()
 	w, err := workspaces.Get(ctx, op.namespace, name)
 	if err != nil {
+		return err
+	}
+	if err := op.checkOwner(name, w.Spec.Access); err != nil {
 		return err
 	}
 	remove := workspaces.Delete
@@ -80,7 +85,7 @@ func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name
 			return err
 		}
 	}
-	o.printDeleted(op, "workspace/"+name, w.Status.StoreID)
+	o.printDeleted(op, "workspace/"+objectname.Plain(name), w.Status.StoreID)
 	return nil
 }
 
@@ -88,6 +93,9 @@ func (o *deleteOptions) deleteSnapshot(ctx context.Context, op *operation, name 
 	snapshots := op.snapshots()
 	snapshot, err := snapshots.Get(ctx, op.namespace, name)
 	if err != nil {
+		return err
+	}
+	if err := op.checkOwner(name, snapshot.Spec.Access); err != nil {
 		return err
 	}
 	remove := snapshots.Delete
@@ -102,7 +110,7 @@ func (o *deleteOptions) deleteSnapshot(ctx context.Context, op *operation, name 
 			return err
 		}
 	}
-	o.printDeleted(op, "mountsnapshot/"+name, snapshot.Status.StoreID)
+	o.printDeleted(op, "mountsnapshot/"+objectname.Plain(name), snapshot.Status.StoreID)
 	return nil
 }
 

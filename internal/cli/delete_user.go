@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/metadata"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -18,14 +20,15 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // deleteUserOptions holds the flags of the delete-user command.
 type deleteUserOptions struct {
 	operationFlags
-	user   client.User
-	dryRun bool
+	user                client.User
+	dryRun, allPolicies bool
 }
 
 func newDeleteUser() *cobra.Command {
@@ -53,6 +56,8 @@ First end the user's Pods and their access, or the objects come back.`,
 	}
 	f := cmd.Flags()
 	f.BoolVar(&o.user.IsAuthor, "author", false, "NAME is an account that has created its own objects, and not a service's user")
+	f.StringVar(&o.user.Policy, "policy", "", "delete only the user of the service with this MountPolicy")
+	f.BoolVar(&o.allPolicies, "all-policies", false, "NAME is the same person under every MountPolicy")
 	f.BoolVar(&o.dryRun, "dry-run", false, "only print what would be deleted")
 	f.BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "delete the user in all namespaces, including the retained data of deleted ones")
 	o.format.AddFlag(cmd, printer.Text, printer.JSON, printer.YAML)
@@ -86,6 +91,9 @@ func (o *deleteUserOptions) run(ctx context.Context, op *operation) error {
 	if secretsErr != nil && !apierrors.IsForbidden(secretsErr) {
 		return secretsErr
 	}
+	if err := o.checkOnePolicy(all.Of(o.user), secrets); err != nil {
+		return err
+	}
 	result := userDeletion{Folder: policy.EscapeUser(o.user.Name), Objects: listDeleted(all.Of(o.user), secrets), Remains: o.describeRemains(all)}
 	if secretsErr != nil {
 		result.Remains = append(result.Remains, "their Secrets, which you may not look for: "+secretsErr.Error())
@@ -105,6 +113,34 @@ func (o *deleteUserOptions) run(ctx context.Context, op *operation) error {
 	}
 	o.printOutcome(op, result)
 	return nil
+}
+
+// checkOnePolicy refuses to purge the files of several services' users, who may be different people with one name.
+func (o *deleteUserOptions) checkOnePolicy(owned client.Objects, secrets []metav1.PartialObjectMetadata) error {
+	if o.user.IsAuthor || o.allPolicies || o.dryRun {
+		return nil
+	}
+	policies := sets.New[string]()
+	for _, b := range owned.Bindings {
+		policies.Insert(b.Spec.PolicyName())
+	}
+	for _, w := range owned.Workspaces {
+		policies.Insert(w.Spec.PolicyName())
+	}
+	for _, s := range owned.Snapshots {
+		policies.Insert(s.Spec.PolicyName())
+	}
+	for _, r := range owned.Retained {
+		policies.Insert(r.Data.Owner.Policy)
+	}
+	for _, s := range secrets {
+		policies.Insert(policy.SecretPolicies(&s)...)
+	}
+	if policies.Len() <= 1 {
+		return nil
+	}
+	return cmdline.Usage(fmt.Errorf("several MountPolicies have a user with this name: %s", strings.Join(sets.List(policies), ", ")),
+		"pass --policy with one of them, or --all-policies if it is the same person")
 }
 
 // delete starts with the Secrets, so that no credential waits for a workspace on a lost node.
@@ -152,7 +188,7 @@ func (o *operation) printDeletedObjects(objects []deletedObject) error {
 	}
 	var rows [][]string
 	for _, d := range objects {
-		rows = append(rows, []string{d.Namespace, d.Kind, d.Name, d.Detail})
+		rows = append(rows, []string{d.Namespace, d.Kind, objectname.Plain(d.Name), objectname.PlainText(d.Detail)})
 	}
 	return cmdline.WriteTable(o.out, []string{"NAMESPACE", "KIND", "NAME", "DETAIL"}, rows)
 }
@@ -238,7 +274,9 @@ func (s *session) findUserSecrets(ctx context.Context, user client.User) ([]meta
 	}
 	var found []metav1.PartialObjectMetadata
 	for _, secret := range mountable.Items {
-		if policy.IsUsersSecret(&secret, user.Name, user.IsAuthor) {
+		// With --policy, a Secret that another service uses too stays.
+		hasPolicy := user.Policy == "" || slices.Equal(policy.SecretPolicies(&secret), []string{user.Policy})
+		if hasPolicy && policy.IsUsersSecret(&secret, user.Name, user.IsAuthor) {
 			found = append(found, secret)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
 // printError prints err and its hints. name replaces "node-mounts" in the hints, and command is the
@@ -27,9 +28,11 @@ func printError(w io.Writer, name, command string, err error) {
 		fmt.Fprintln(w, "error: interrupted")
 		rest = cmdline.Except(err, context.Canceled)
 	}
-	cmdline.Print(w, rest, func(err error) string {
+	var text strings.Builder
+	cmdline.Print(&text, rest, func(err error) string {
 		return strings.ReplaceAll(hintOf(err, command), "`"+programName, "`"+name)
 	})
+	fmt.Fprint(w, objectname.PlainText(text.String()))
 }
 
 // hintOf returns advice for err, or "" if there is none.

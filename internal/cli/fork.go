@@ -45,7 +45,7 @@ once it has been unused for --idle-ttl.`,
 		Args: cmdline.ArgsBetween(2, 2, "a WORKSPACE and a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.operate(cmd.Context(), cmd, args[1], func(ctx context.Context, op *operation) error {
-				return op.change(ctx, args[0], func(ctx context.Context, c workspaceChange) error {
+				return op.change(ctx, op.objectName(args[0]), func(ctx context.Context, c workspaceChange) error {
 					return o.run(ctx, c, o.keep.history(cmd))
 				})
 			})
@@ -92,7 +92,7 @@ func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alph
 	name := fork.Workspace.Name
 	fork.Workspace.ManagedFields = nil
 	return c.printFor(name, fork.Workspace, fmt.Sprintf("forked from checkpoint %d of %s, and mounted at %s\nTo keep its files:\n  %s promote %s",
-		of.Number, c.name, target, programName, c.workspaceArgs(name)))
+		of.Number, client.PlainName(c.name), target, programName, c.workspaceArgs(name)))
 }
 
 // freeTarget returns the fork's target, unless the Pod cannot get a mount there. Unlike grant, fork replaces no mount,
@@ -146,7 +146,7 @@ func (c workspaceChange) promote(ctx context.Context, number int64, into string)
 	if fork.Spec.Fork == nil {
 		return cmdline.WithHint(fmt.Errorf("the workspace %s is not a fork", c.name), "`node-mounts workspaces` lists the forks with their parents")
 	}
-	into = cmp.Or(into, fork.Spec.Fork.Workspace)
+	into = cmp.Or(c.objectName(into), fork.Spec.Fork.Workspace)
 	of, err := c.checkpointOrSave(ctx, number)
 	if err != nil {
 		return err
@@ -155,5 +155,5 @@ func (c workspaceChange) promote(ctx context.Context, number int64, into string)
 	if err != nil {
 		return c.explainUnknownResult(err, into, "rewind")
 	}
-	return c.printRewound(promoted, "promoted", c.name)
+	return c.printRewound(promoted, "promoted", client.PlainName(c.name))
 }

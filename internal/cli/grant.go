@@ -32,7 +32,6 @@ type grantOptions struct {
 	entry                  grant.Mount // the flags that need no parsing
 	kind                   grant.Kind
 	mode, size, fileMode   string
-	policy                 string
 	takeover, acceptDamage string
 	noExec, replace, reset bool
 	temporary              bool
@@ -88,7 +87,7 @@ branch, and keeps its commit until you pass --reset.`,
 	f.BoolVar(&g.reset, "reset", false, "discard your changes at the target, and start afresh")
 	f.BoolVar(&g.replace, "replace", false, "also revoke your other mounts in the Pod")
 	f.BoolVar(&g.wait, "wait", false, "wait for the agent to report the status")
-	addPolicyFlag(cmd, &g.policy)
+	g.addUserFlags(cmd)
 	g.addFlags(cmd)
 	cmd.ValidArgsFunction = g.completePod(anyPod, nil)
 	return cmd
@@ -166,7 +165,11 @@ func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
+		if m.Snapshot != nil {
+			m.Snapshot.Name = o.objectName(m.Snapshot.Name)
+		}
 		if g.entry.Workspace != "" {
+			g.entry.Workspace = o.objectName(g.entry.Workspace)
 			return g.grantWorkspace(ctx, b, m, g.workspaceTemplate(cmd, m))
 		}
 		binding, err := g.binding(ctx, b, m)

@@ -35,6 +35,7 @@ type workspaceChange struct {
 
 // addWorkspaceChangeFlags adds the flags of a command that calls changeWorkspace.
 func (f *operationFlags) addWorkspaceChangeFlags(cmd *cobra.Command) {
+	f.addUserFlags(cmd)
 	f.clusterFlags.addFlags(cmd)
 	f.format.AddFlag(cmd, printer.Text, printer.JSON, printer.YAML)
 	f.addTimeoutFlag(cmd, defaultSnapshotWait)
@@ -42,11 +43,20 @@ func (f *operationFlags) addWorkspaceChangeFlags(cmd *cobra.Command) {
 
 // changeWorkspace is change for a command that has no Pod.
 func (f *operationFlags) changeWorkspace(cmd *cobra.Command, name string, do func(context.Context, workspaceChange) error) error {
-	return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error { return o.change(ctx, name, do) })
+	return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error { return o.change(ctx, o.objectName(name), do) })
 }
 
 // change calls do, and then warns of the workspace's problems.
 func (o *operation) change(ctx context.Context, name string, do func(context.Context, workspaceChange) error) error {
+	if o.actsFor.Name != "" {
+		w, err := o.workspaces().Require(ctx, o.namespace, name)
+		if err != nil {
+			return err
+		}
+		if err := o.checkOwner(name, w.Spec.Access); err != nil {
+			return err
+		}
+	}
 	caller, err := client.WhoAmI(ctx, o.client.AuthenticationV1())
 	if err != nil {
 		return err
@@ -76,7 +86,7 @@ func (c workspaceChange) printFor(name string, document any, text string) error 
 	if c.format.IsStructured() {
 		return printer.WriteDocument(c.out, c.format, document)
 	}
-	_, err := fmt.Fprintf(c.out, "workspace/%s %s\n", name, text)
+	_, err := fmt.Fprintf(c.out, "workspace/%s %s\n", client.PlainName(name), text)
 	return err
 }
 
@@ -265,7 +275,7 @@ func (c workspaceChange) dropHistory(ctx context.Context, before int64) (client.
 func describeRemains(remains client.Remains) string {
 	lines := []string{"Its earlier files may remain in:"}
 	for _, name := range remains.Snapshots {
-		lines = append(lines, "mountsnapshot/"+name+", until `node-mounts delete snapshot` purges it")
+		lines = append(lines, "mountsnapshot/"+client.PlainName(name)+", until `node-mounts delete snapshot` purges it")
 	}
 	for _, writer := range remains.Recovered {
 		lines = append(lines, "the recovered changes of "+writer+", until spec.discard lists that writer")

@@ -28,6 +28,8 @@ type operationFlags struct {
 	format  printer.Format
 	wait    bool
 	timeout time.Duration
+	// forUser and policy are the flags of addUserFlags.
+	forUser, policy string
 }
 
 func (f *operationFlags) addFlags(cmd *cobra.Command) {
@@ -62,6 +64,9 @@ func (f *operationFlags) operate(parent context.Context, cmd *cobra.Command, arg
 	ctx, cancel := context.WithTimeout(parent, f.timeout)
 	defer cancel()
 	o := &operation{session: s, operationFlags: f, out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), pod: &corev1.Pod{}, ref: ref}
+	if err := o.resolveUser(ctx); err != nil {
+		return o.explainTimeout(ctx, err)
+	}
 	if arg != noPod {
 		o.pod, err = s.getPod(ctx, ref)
 		if err != nil {

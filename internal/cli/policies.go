@@ -63,7 +63,7 @@ func (s *session) identify(ctx context.Context, only string) (caller, error) {
 		return c, client.ErrNoController
 	case apierrors.IsForbidden(err): // leave the decision to the controller
 		standIn := policy.Default()
-		standIn.Name = cmp.Or(only, v1alpha1.DefaultPolicy)
+		standIn.Name = cmp.Or(only, s.actsFor.Policy, v1alpha1.DefaultPolicy)
 		all = []v1alpha1.MountPolicy{*standIn}
 		c.hidden = true
 	case err != nil:
@@ -75,6 +75,9 @@ func (s *session) identify(ctx context.Context, only string) (caller, error) {
 		return c, err
 	}
 	c.policies, err = s.usablePolicies(ctx, all, c.author)
+	if s.actsFor.Name != "" {
+		c.policies = actingFor(s.actsFor, c.policies)
+	}
 	return c, err
 }
 

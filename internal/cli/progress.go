@@ -11,6 +11,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
 // progressBar shows the progress of work on one object: as a bar on a terminal, otherwise as a line
@@ -24,7 +25,7 @@ type progressBar struct {
 }
 
 func newProgressBar(to io.Writer, kind, name string) *progressBar {
-	p := &progressBar{to: to, kind: kind, name: cmdline.Sanitize(name), width: terminalWidth(to), interval: 10 * time.Second}
+	p := &progressBar{to: to, kind: kind, name: cmdline.Sanitize(objectname.Plain(name)), width: terminalWidth(to), interval: 10 * time.Second}
 	if p.width > 0 {
 		p.interval = 100 * time.Millisecond
 	}

@@ -21,7 +21,6 @@ const sourceUsage = "(POD TARGET | --workspace NAME | --snapshot NAME)"
 // readOptions holds the flags that select what a command reads through the workspace controller.
 type readOptions struct {
 	operationFlags
-	policy            string
 	spec              v1alpha1.MountExportSpec
 	checkpoint, since checkpointFlag
 }
@@ -54,7 +53,7 @@ type readAction func(context.Context, *operation, client.Export) error
 
 // addAccessFlags adds the flags that every reading command has.
 func (o *readOptions) addAccessFlags(cmd *cobra.Command) {
-	addPolicyFlag(cmd, &o.policy)
+	o.addUserFlags(cmd)
 	o.addTimeoutFlag(cmd, defaultSnapshotWait)
 	o.clusterFlags.addFlags(cmd)
 }
@@ -124,6 +123,8 @@ func (o *readOptions) read(cmd *cobra.Command, args []string, action readAction)
 		pod = args[0]
 	}
 	return o.operate(cmd.Context(), cmd, pod, func(ctx context.Context, op *operation) error {
+		o.spec.SnapshotName = op.objectName(o.spec.SnapshotName)
+		o.spec.WorkspaceName = op.objectName(o.spec.WorkspaceName)
 		if pod != noPod {
 			if err := o.selectMounted(ctx, op, args[1]); err != nil {
 				return err

@@ -80,7 +80,7 @@ func printCheckpoints(ctx context.Context, op *operation, e client.Export) error
 		}
 		rows = append(rows, []string{
 			fmt.Sprint(c.Number), c.SavedAt.UTC().Format(time.RFC3339), cmdline.FormatBytes(c.AddedBytes),
-			yesNo(&c.Pinned), fmt.Sprint(c.Forks), rewoundTo, c.PromotedFrom, c.Note,
+			yesNo(&c.Pinned), fmt.Sprint(c.Forks), rewoundTo, client.PlainName(c.PromotedFrom), c.Note,
 		})
 	}
 	head := []string{"CHECKPOINT", "SAVED", "ADDED", "PINNED", "FORKS", "REWOUND-TO", "PROMOTED-FROM", "NOTE"}

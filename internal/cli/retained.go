@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
 func newRetainedCommand() *cobra.Command {
@@ -82,8 +83,8 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 			purge = d.PurgeAt.UTC().Format(time.RFC3339)
 		}
 		rows = append(rows, []string{
-			d.Namespace, string(d.Kind), d.Name, owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID,
-			abbreviate(d.Forks), d.Base, string(d.NamespaceUID), string(d.Cluster),
+			d.Namespace, string(d.Kind), client.PlainName(d.Name), owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID,
+			objectname.PlainText(abbreviate(d.Forks)), objectname.PlainText(d.Base), string(d.NamespaceUID), string(d.Cluster),
 		})
 	}
 	hasOthers := slices.ContainsFunc(directories, func(d v1alpha1.RetainedDirectory) bool { return d.Namespace != o.namespace })
@@ -116,6 +117,7 @@ It is refused while the workspace has forks.`,
 			})
 		},
 	}
+	f.addUserFlags(cmd)
 	f.clusterFlags.addFlags(cmd)
 	f.addTimeoutFlag(cmd, defaultDeleteWait)
 	return cmd
@@ -127,7 +129,8 @@ func (s *session) findRetained(ctx context.Context, nameOrID string) (*v1alpha1.
 		return nil, err
 	}
 	found := slices.DeleteFunc(all, func(r v1alpha1.RetainedData) bool {
-		return !slices.Contains([]string{r.Name, r.Data.Name, r.Data.StoreID}, nameOrID)
+		isNamed := r.Name == nameOrID || r.Data.StoreID == nameOrID || r.Data.Name == s.objectName(nameOrID)
+		return !isNamed || s.checkOwner(r.Data.Name, r.Data.Owner.Access()) != nil
 	})
 	list := "`node-mounts retained list -n " + s.namespace + s.clusterArgs + "`"
 	switch len(found) {
@@ -140,7 +143,7 @@ func (s *session) findRetained(ctx context.Context, nameOrID string) (*v1alpha1.
 }
 
 func describeRetained(r *v1alpha1.RetainedData) string {
-	return cmdline.Sanitize(strings.ToLower(string(r.Data.Kind)) + "/" + r.Data.Name)
+	return cmdline.Sanitize(strings.ToLower(string(r.Data.Kind)) + "/" + client.PlainName(r.Data.Name))
 }
 
 func newRetainedAllow() *cobra.Command {

@@ -57,6 +57,7 @@ the final save of a workspace.`,
 	f.BoolVar(&r.force, "force", false, "edit the Pod's grant annotation, to revoke what an Operator has granted")
 	f.BoolVar(&r.ignoreMissing, "ignore-not-found", false, "do not fail if a target is not granted")
 	f.BoolVar(&r.wait, "wait", false, "wait for the agent to report the status")
+	r.addUserFlags(cmd)
 	r.addFlags(cmd)
 	cmd.ValidArgsFunction = r.completePod(grantedPod, grantedTargets)
 	return cmd

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/rand"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -18,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
@@ -27,9 +30,8 @@ const defaultSnapshotWait = 30 * time.Minute
 // snapshotOptions holds the flags of the snapshot command.
 type snapshotOptions struct {
 	operationFlags
-	policy string
-	of     v1alpha1.WorkspaceRef
-	ttl    time.Duration
+	of  v1alpha1.WorkspaceRef
+	ttl time.Duration
 }
 
 func newSnapshot() *cobra.Command {
@@ -61,7 +63,7 @@ workspace. List snapshots with kubectl, as mountsnapshots.`,
 	cmd.Flags().StringVar(&o.of.Name, "workspace", "", "name of a Workspace, in place of POD and TARGET")
 	cmd.Flags().StringVar(&o.of.Recovered, "recovered", "", "a writer in the workspace's status.recovered, to take the changes that a takeover has lost")
 	addCheckpointNumberFlag(cmd, &o.of.Checkpoint, "checkpoint", "`number` of one of the workspace's checkpoints (default: its present state)")
-	addPolicyFlag(cmd, &o.policy)
+	o.addUserFlags(cmd)
 	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the snapshot is stored; --wait=false returns after the save")
 	o.addTimeoutFlag(cmd, defaultSnapshotWait)
 	o.clusterFlags.addFlags(cmd)
@@ -87,6 +89,7 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 		}
 	}
 	return o.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, op *operation) error {
+		o.of.Name = op.objectName(o.of.Name)
 		if o.of.Name == "" {
 			workspace, err := op.workspaceAt(ctx, args[1])
 			if err != nil {
@@ -112,8 +115,13 @@ func (o *snapshotOptions) take(ctx context.Context, op *operation, name string) 
 			return nil, err
 		}
 	}
-	prefix := client.NewBinding(client.PodRef{Name: o.of.Name}, access).GenerateName
-	object := metav1.ObjectMeta{Namespace: op.ref.Namespace, Name: name, GenerateName: prefix}
+	// The API server's generateName would truncate a derived name.
+	userPrefix, workspace := objectname.Split(o.of.Name)
+	name = cmp.Or(name, client.NewBinding(client.PodRef{Name: workspace}, access).GenerateName+rand.String(5))
+	if userPrefix != "" || op.actsFor.Name != "" {
+		name = client.ObjectName(access, name)
+	}
+	object := metav1.ObjectMeta{Namespace: op.ref.Namespace, Name: name}
 	created, err := op.snapshots().Create(ctx, object, v1alpha1.MountSnapshotSpec{Access: access, Workspace: &o.of, TTLSeconds: wholeSeconds(o.ttl)})
 	if err != nil || !o.wait {
 		return created, op.explainSnapshotError(name, err)
@@ -141,7 +149,7 @@ func (s *session) readAccess(ctx context.Context, snapshot, workspace, policyNam
 	}
 	isDelegate := policies[0].Name == access.Policy && policies[0].access.Author == nil
 	if isDelegate && access.Author == nil {
-		return access, nil
+		return access, s.checkOwner(cmp.Or(snapshot, workspace), access)
 	}
 	i := slices.IndexFunc(policies, func(p usablePolicy) bool {
 		return stored != nil && policy.CheckUse(p.MountPolicy, p.access, stored) == nil
@@ -179,8 +187,9 @@ func (o *operation) printSnapshot(snapshot *v1alpha1.MountSnapshot, target strin
 	if st := snapshot.Status; st.Base != nil {
 		result = fmt.Sprintf("stored: %s, base %s", cmdline.FormatBytes(st.TotalBytes), cmdline.Sanitize(st.Base.Summary))
 	}
+	name, userFlags := o.nameArgs(snapshot.Name)
 	_, err := fmt.Fprintf(o.out, "mountsnapshot/%s %s\nMount a copy of it in a Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s --wait\n",
-		snapshot.Name, result, programName, o.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"}), target)
+		name, result, programName, o.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"})+userFlags, target)
 	return err
 }
 

@@ -242,7 +242,7 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 		workspaces = workspaces || t.Workspace != ""
 		holders = holders || t.Holder != ""
 		rows = append(rows, []string{
-			t.Target, t.Kind, t.Source, t.Mode, t.Size, refName(t.Snapshot), describeWorkspace(t), optional(t.AllowExec), t.Revision,
+			t.Target, t.Kind, t.Source, t.Mode, t.Size, plainRefName(t.Snapshot), describeWorkspace(t), optional(t.AllowExec), t.Revision,
 			t.Secret, t.Owner, t.MountBinding, t.Holder, t.State, t.Flags, shortCode(t.Code), t.Reason,
 		})
 	}
@@ -268,9 +268,9 @@ func describeWorkspace(t targetSummary) string {
 		details = append(details, cmdline.Plural(t.Forks, "fork", "forks"))
 	}
 	if len(details) == 0 {
-		return refName(t.Workspace)
+		return plainRefName(t.Workspace)
 	}
-	return refName(t.Workspace) + " (" + strings.Join(details, ", ") + ")"
+	return plainRefName(t.Workspace) + " (" + strings.Join(details, ", ") + ")"
 }
 
 // optional formats *value, or returns "" if value is nil.

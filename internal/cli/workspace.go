@@ -18,13 +18,16 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 func (s *session) workspaces() *client.Workspaces { return client.NewWorkspaces(s.core.RESTClient()) }
 
 // workspaceArgs returns the arguments that name a workspace in a suggested command.
-func (o *operation) workspaceArgs(name string) string {
-	return o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: name})
+func (o *operation) workspaceArgs(object string) string {
+	name, userFlags := o.nameArgs(object)
+	return o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: name}) + userFlags
 }
 
 // workspaceAt returns the name of the workspace that is granted at a target of the Pod.
@@ -73,7 +76,7 @@ func warn(errOut io.Writer, err error) {
 	if err == nil {
 		return
 	}
-	message := cmdline.Sanitize(strings.ReplaceAll(err.Error(), "\n", "; "))
+	message := cmdline.Sanitize(strings.ReplaceAll(objectname.PlainText(err.Error()), "\n", "; "))
 	hint := cmp.Or(hintOf(err, ""), "`kubectl get workspaces` shows its state")
 	fmt.Fprintf(errOut, "warning: %s\nhint: %s\n", message, hint)
 }
@@ -167,7 +170,7 @@ func (g *grantOptions) workspaceBinding(ctx context.Context, b *binder, m, base 
 
 // acceptLosses applies --accept-damage and --takeover, unless the controller is going to refuse the binding.
 func (g *grantOptions) acceptLosses(ctx context.Context, b *binder, binding *v1alpha1.MountBinding, w *v1alpha1.Workspace) error {
-	if w.Spec.UserID() != binding.Spec.UserID() {
+	if !policy.IsSameOwner(binding.Spec.Access, w.Spec.Access) {
 		return &client.MountError{Reason: v1alpha1.ReasonPolicyDenied, Message: "the workspace " + w.Name + " belongs to another user"}
 	}
 	if t := binding.Spec.Mounts[0].Workspace.Template; t != nil && !t.Continues(w.EffectiveSpec()) {
@@ -195,7 +198,7 @@ func (o *operation) noteCreated(ctx context.Context, name string, before *v1alph
 		if w.Status.Adopted {
 			result = "created with its retained files"
 		}
-		fmt.Fprintf(o.errOut, "workspace/%s %s: base %s, size %s\n", name, result, cmdline.Sanitize(w.Status.Base.Summary), w.Status.Size)
+		fmt.Fprintf(o.errOut, "workspace/%s %s: base %s, size %s\n", client.PlainName(name), result, cmdline.Sanitize(w.Status.Base.Summary), w.Status.Size)
 	}
 }
 
@@ -296,7 +299,7 @@ func workspaceProgress(p *corev1.Pod, names grant.Names) map[string]string {
 	st, _ := grant.DecodeStatus(p.Annotations[names.Ready])
 	for _, c := range st.Copies {
 		if c.Workspace != "" && !c.Mounted {
-			found[c.Target] = describe("waiting for the final save of the workspace "+refName(c.Workspace), reports[c.ID])
+			found[c.Target] = describe("waiting for the final save of the workspace "+plainRefName(c.Workspace), reports[c.ID])
 		}
 	}
 	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
@@ -305,12 +308,15 @@ func workspaceProgress(p *corev1.Pod, names grant.Names) map[string]string {
 		}
 		for _, r := range reports {
 			if r.Workspace == m.Workspace && r.Progress.Restoring {
-				found[m.Target] = describe("restoring the workspace "+refName(m.Workspace), r)
+				found[m.Target] = describe("restoring the workspace "+plainRefName(m.Workspace), r)
 			}
 		}
 	}
 	return found
 }
+
+// plainRefName is refName for people.
+func plainRefName(ref string) string { return client.PlainName(refName(ref)) }
 
 // refName returns the name in "NAME@ID".
 func refName(ref string) string {

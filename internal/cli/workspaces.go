@@ -49,6 +49,7 @@ has created with their own account. The two are different users, even with the s
 	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "list the workspaces of all namespaces")
 	cmd.Flags().StringVar(&o.user, "user", "", "`name` of the user for whom a service has created them")
 	cmd.Flags().StringVar(&o.author, "author", "", "`name` of the account that has created them")
+	cmd.Flags().StringVar(&o.policy, "policy", "", "`name` of their MountPolicy (default: any)")
 	cmdline.CheckFlag(cmd, "user", checkUserName)
 	cmdline.CheckFlag(cmd, "author", checkUserName)
 	return cmd
@@ -66,6 +67,9 @@ func (o *workspacesOptions) run(ctx context.Context, op *operation) error {
 	found, err := o.list(ctx, op)
 	if err != nil {
 		return err
+	}
+	if o.policy != "" {
+		found = slices.DeleteFunc(found, func(w v1alpha1.Workspace) bool { return w.Spec.PolicyName() != o.policy })
 	}
 	if op.format.IsStructured() {
 		return printer.WriteDocument(op.out, op.format, append([]v1alpha1.Workspace{}, found...))
@@ -89,7 +93,7 @@ func (o *workspacesOptions) list(ctx context.Context, op *operation) ([]v1alpha1
 }
 
 func (o *operation) printWorkspaces(all []v1alpha1.Workspace) error {
-	head := []string{"NAMESPACE", "NAME", "USER", "REASON", "SIZE", "USED", "POD", "SAVED", "LAST-USED", "IDLE-TTL", "TEMPORARY", "PARENT", "FORKS", "POLICY", "BASE"}
+	head := []string{"NAMESPACE", "NAME", "USER", "REASON", "SIZE", "USED", "POD", "SAVED", "LAST-USED", "IDLE-TTL", "TEMPORARY", "PARENT", "FORKS", "POLICY", "BASE", "OBJECT"}
 	var rows [][]string
 	for i := range all {
 		w := &all[i]
@@ -104,9 +108,9 @@ func (o *operation) printWorkspaces(all []v1alpha1.Workspace) error {
 			base = w.Status.Base.Summary
 		}
 		rows = append(rows, []string{
-			w.Namespace, w.Name, w.Spec.UserName(), w.ReadyCondition().Reason, optionalSize(w.Status.Size), optionalSize(w.Status.Used),
-			w.Status.PodName, saved, describeLastUse(w), ttl, yesNo(new(w.Spec.IsTemporary())), w.Status.Parent.Name, fmt.Sprint(len(w.Status.Forks)),
-			w.Spec.PolicyName(), base,
+			w.Namespace, client.PlainName(w.Name), w.Spec.UserName(), w.ReadyCondition().Reason, optionalSize(w.Status.Size), optionalSize(w.Status.Used),
+			w.Status.PodName, saved, describeLastUse(w), ttl, yesNo(new(w.Spec.IsTemporary())), client.PlainName(w.Status.Parent.Name), fmt.Sprint(len(w.Status.Forks)),
+			w.Spec.PolicyName(), base, w.Name,
 		})
 	}
 	hasTTL := slices.ContainsFunc(all, func(w v1alpha1.Workspace) bool { return w.Spec.IdleTTL() > 0 })
@@ -114,7 +118,7 @@ func (o *operation) printWorkspaces(all []v1alpha1.Workspace) error {
 	hasForks := slices.ContainsFunc(all, func(w v1alpha1.Workspace) bool { return w.Spec.Fork != nil || len(w.Status.Forks) > 0 })
 	return printer.WriteColumns(o.out, head, rows,
 		printer.ShownIf(hasTemporary, "TEMPORARY"), printer.ShownIf(hasForks, "PARENT", "FORKS"),
-		printer.ShownIf(o.allNamespaces, "NAMESPACE"), printer.ShownIf(hasTTL, "IDLE-TTL"), printer.ShownIf(o.format == printer.Wide, "POLICY", "BASE"))
+		printer.ShownIf(o.allNamespaces, "NAMESPACE"), printer.ShownIf(hasTTL, "IDLE-TTL"), printer.ShownIf(o.format == printer.Wide, "POLICY", "BASE", "OBJECT"))
 }
 
 func optionalSize(size *resource.Quantity) string {

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Self
 
-from cluster import GATEWAY, Cluster, Json, required, until
+from cluster import GATEWAY, Cluster, Json, adas, required, until
 from kubernetes.utils import parse_quantity
 
 NODE = "node-a"
@@ -50,7 +50,7 @@ def store_files(directory: Path, files: dict[str, str | bytes]) -> None:
 
 
 def workspace_directory(cluster: Cluster, name: str) -> Path:
-    store_id: str = cluster.call("GET", cluster.path("workspaces", name))["status"]["storeID"]
+    store_id: str = cluster.call("GET", cluster.path("workspaces", adas(name)))["status"]["storeID"]
     return cluster.store / cluster.namespace / store_id
 
 
@@ -58,7 +58,7 @@ def save_files(cluster: Cluster, workspace: str, **files: str | bytes) -> None:
     """Adds a checkpoint with real content, whoever has the workspace, and waits until its status shows that."""
     directory = workspace_directory(cluster, workspace)
     store_files(directory, files)
-    path = cluster.path("workspaces", workspace)
+    path = cluster.path("workspaces", adas(workspace))
     number = read_head(directory)["checkpoints"][-1]["number"]
 
     def is_shown() -> bool:

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 import urllib3
 
+from node_mounts import ObjectName, object_name
+
 Json = dict[str, Any]
 
 REPOSITORY = Path(__file__).parents[2]
@@ -18,6 +20,11 @@ GATEWAY = "runtime-pools.datalayer.io/node-mount-gateway"
 
 def required(variable: str) -> str:
     return os.environ.get(variable) or pytest.fail(f"{variable} is not set: use `make check-python`")
+
+
+def adas(name: str) -> ObjectName:
+    """Returns the object of a workspace or a snapshot that the guide's service has created for Ada."""
+    return object_name("assistants", "ada", name)
 
 
 def until(condition: Callable[[], object]) -> None:

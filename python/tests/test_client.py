@@ -257,7 +257,7 @@ def test_every_call_survives_lost_responses(served: Cluster, pod: str) -> None:
     snapshot = run_blocking(call().snapshot(pod, "notes", None, None, None))
     run_blocking(call().unmount(pod, ["notes"], None))
     assert len(served.objects("mountsnapshots")) == 1
-    run_blocking(call().snapshots.delete(snapshot, retain=False))
+    run_blocking(call().snapshots.delete(snapshot, None, retain=False))
     run_blocking(call().reset(pod, "work", None))
     assert run_blocking(call().unmount(pod, ["app"], None)) == ["app"]
     assert len(run_blocking(call().discard(pod, ["work", "app"], None))) == 2
@@ -377,7 +377,7 @@ def test_a_copy_needs_no_size_and_outlives_its_snapshot(served: Cluster, either:
         either.mount(second.pod, SnapshotCopy("work", "deps"), user="ada")
         assert second.granted()["work"]["size"] == "256Mi"
         for _ in range(2):
-            either.delete_snapshot("deps")
+            either.delete_snapshot("deps", user="ada")
         assert served.objects("mountsnapshots") == []
         either.mount(second.pod, SnapshotCopy("work", "deps"), user="ada")
 
@@ -386,7 +386,7 @@ def test_a_snapshot_continues_after_a_timeout_and_frees_its_name_after_a_failure
     served: Cluster, mounts: Client, agent: Agent
 ) -> None:
     name = mounts.mount(agent.pod, NOTES, user="ada").workspaces["notes"]
-    saved = mounts.save_workspace(name)
+    saved = mounts.save_workspace(name, user="ada")
     with pytest.raises(MountError):
         mounts.snapshot_workspace(name, checkpoint=1000, name="slow", user="ada")
     until(lambda: not served.objects("mountsnapshots"))

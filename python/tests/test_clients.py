@@ -20,7 +20,7 @@ from kubernetes import config
 from repository import URL, Repository
 from test_client import add_claim
 
-from node_mounts import Checkpoint, Claim, Client, Home, NodeMountsError, Workspace
+from node_mounts import Checkpoint, Claim, Client, Home, NodeMountsError, ObjectName, Workspace
 
 POLICY = "assistants"
 HOME = "home/users/$(user)"
@@ -96,7 +96,7 @@ class World:
         }
 
     def checkpoints(self) -> list[Json]:
-        kept: list[Json] = read_head(workspace_directory(self.cluster, self.name))["checkpoints"]
+        kept: list[Json] = read_head(workspace_directory(self.cluster, ObjectName(self.name)))["checkpoints"]
         self.noted |= {c["note"]: c for c in kept if "note" in c}
         return kept
 
@@ -133,11 +133,11 @@ def fill_disk(w: World) -> None:
 
 
 def work(w: World) -> None:
-    save_files(w.cluster, w.name, notes=secrets.token_hex())
+    save_files(w.cluster, ObjectName(w.name), notes=secrets.token_hex())
 
 
 def work_in_fork(w: World) -> None:
-    save_files(w.cluster, w.fork, fix=secrets.token_hex())
+    save_files(w.cluster, ObjectName(w.fork), fix=secrets.token_hex())
 
 
 ACTIONS = {

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from agent import Agent, read_head, workspace_directory
-from cluster import GUIDE, NAMESPACE, Cluster, until
+from cluster import GUIDE, NAMESPACE, Cluster, adas, until
 from kubernetes import config
 from repository import URL, Repository
 from test_client import APP, BROKEN, HOME, KEYS, NOTES, WORK
@@ -110,8 +110,8 @@ def snapshot_name_is_taken(w: World) -> None:
 
 def parent_is_deleted(w: World) -> None:
     w.mount(w.workspace()).fork(w.name, w.pod, target="fork", user="ada")
-    until(lambda: w.client.workspace(w.name).forks)
-    w.client.delete_workspace(w.name)
+    until(lambda: w.client.workspace(w.name, user="ada").forks)
+    w.client.delete_workspace(w.name, user="ada")
 
 
 def unmount_is_held(w: World) -> None:
@@ -151,8 +151,8 @@ def workspace_is_in_use(w: World) -> None:
 
 def deletion_waits(w: World) -> None:
     w.mount(w.workspace())
-    until(lambda: w.cluster.call("GET", w.cluster.path("workspaces", w.name))["metadata"].get("finalizers"))
-    w.client.delete_workspace(w.name, timeout=0)
+    until(lambda: w.cluster.call("GET", w.cluster.path("workspaces", adas(w.name)))["metadata"].get("finalizers"))
+    w.client.delete_workspace(w.name, timeout=0, user="ada")
 
 
 def workspace_is_being_deleted(w: World) -> None:
@@ -164,7 +164,7 @@ def workspace_is_being_deleted(w: World) -> None:
 
 def save_fails(w: World) -> None:
     w.agent.save_failure = "SAVE_FAILED"
-    w.mount(w.workspace()).save_workspace(w.name)
+    w.mount(w.workspace()).save_workspace(w.name, user="ada")
 
 
 def final_save_fails(w: World) -> None:
@@ -191,14 +191,14 @@ def mount_with_checkpoint(w: World) -> int:
 def node_refuses_rewind(reason: str) -> Callable[[World], object]:
     def scenario(w: World) -> None:
         w.agent.refusal = reason
-        w.client.rewind(w.name, mount_with_checkpoint(w))
+        w.client.rewind(w.name, mount_with_checkpoint(w), user="ada")
 
     return scenario
 
 
 def drop_fails(w: World) -> None:
     w.agent.refusal = "DropHistoryFailed"
-    w.client.drop_history(w.name, before=mount_with_checkpoint(w))
+    w.client.drop_history(w.name, before=mount_with_checkpoint(w), user="ada")
 
 
 def workspace_has_another_base(w: World) -> None:
@@ -269,12 +269,17 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (parent_is_deleted, "CheckpointPinnedError CheckpointPinned", ".*: fork-", r"delete_workspace\(\)"),
     (lambda w: w.mount(HOME).reset(w.pod, "agent", user="ada"), "MountError CopyNotFound", "agent: no call", "Empty"),
     (snapshot_fails, "MountError SnapshotFailed", ".*damaged files", r"snapshot\(\) again"),
-    (lambda w: w.client.workspace("typo"), "MountError WorkspaceNotFound", ".*no workspace 'typo'", "Correct the name"),
+    (
+        lambda w: w.client.workspace("typo", user="ada"),
+        "MountError WorkspaceNotFound",
+        ".*no workspace 'typo'",
+        "Correct the name",
+    ),
     (workspace_is_being_deleted, "MountError Terminating", "work: .* is being deleted", r"unmount\(\)"),
     (save_fails, "MountError SaveFailed", "the node's details", r"save_workspace\(\)"),
     (size_is_not_applied, "MountError NotGrown", "work: .*32Mi", r"unmount\(\)"),
     (
-        lambda w: w.client.rewind(w.name, mount_with_checkpoint(w) + 100),
+        lambda w: w.client.rewind(w.name, mount_with_checkpoint(w) + 100, user="ada"),
         "CheckpointNotFoundError CheckpointNotFound",
         ".*nearest",
         r"checkpoints\(\)",
@@ -283,7 +288,7 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (node_refuses_rewind("RewindFailed"), "MountError RewindFailed", ".*the node's details", "the message"),
     (drop_fails, "MountError DropHistoryFailed", ".*the node's details", "the message"),
     (
-        lambda w: w.client.rewind(w.name, mount_with_checkpoint(w), timeout=1),
+        lambda w: w.client.rewind(w.name, mount_with_checkpoint(w), timeout=1, user="ada"),
         "WaitTimeoutError RequestCanceled",
         "timed out",
         "never will",
@@ -294,7 +299,7 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (workspace_has_another_base, "MountError WorkspaceConflict", "work: .* another base", "Omit the base"),
     (lambda w: w.mount(w.workspace(size="2Gi")), "PolicyDeniedError PolicyDenied", "work: .*1Gi", "policy="),
     (
-        lambda w: w.mount(w.workspace()).delete_workspace(w.name, user="bob"),
+        lambda w: w.mount(w.workspace()).delete_workspace(adas(w.name), user="bob"),
         "PolicyDeniedError PolicyDenied",
         "the workspace .* belongs to another user",
         "user=",

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 from agent import commit, read_head, save_files, workspace_directory
-from cluster import NAMESPACE, Cluster, Json, until
+from cluster import NAMESPACE, Cluster, Json, adas, until
 from kubernetes_asyncio import config as async_config
 
 from node_mounts import (
@@ -47,7 +47,7 @@ def head(served: Cluster, checkpoint: Checkpoint) -> Json:
 
 
 def workspace(served: Cluster, checkpoint: Checkpoint) -> Json:
-    return served.call("GET", served.path("workspaces", checkpoint.workspace))
+    return served.call("GET", served.path("workspaces", adas(checkpoint.workspace)))
 
 
 def test_a_rewind_returns_what_undoes_it(either: Client, first: Checkpoint) -> None:
@@ -58,12 +58,12 @@ def test_a_rewind_returns_what_undoes_it(either: Client, first: Checkpoint) -> N
     rewound = either.rewind(name, first, user="ada")
     assert (rewound.checkpoint.digest, rewound.checkpoint.rewound_to) == (first.digest, first.number)
     assert rewound.previous == second
-    assert either.rewind(name, rewound.previous.number).checkpoint.digest == second.digest
+    assert either.rewind(name, rewound.previous.number, user="ada").checkpoint.digest == second.digest
 
     kept = either.snapshot_workspace(name, checkpoint=first, user="ada")
     assert either.drop_history(name, user="ada") == Remains(snapshots=(kept.name,), recovered=())
     with pytest.raises(CheckpointNotFoundError, match=r"checkpoints\(\)"):
-        either.rewind(name, first)
+        either.rewind(name, first, user="ada")
 
 
 def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, pod: str, first: Checkpoint) -> None:
@@ -71,29 +71,29 @@ def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, pod: st
     before = head(served, first)["checkpoints"]
     other_content = replace(first, digest="sha256:" + "f" * 64)
     with pytest.raises(CheckpointNotFoundError):
-        mounts.rewind(name, other_content)
+        mounts.rewind(name, other_content, user="ada")
     with pytest.raises(CheckpointNotFoundError):
-        mounts.drop_history(name, before=other_content)
+        mounts.drop_history(name, before=other_content, user="ada")
     wrong: Any
     for wrong in (0, True, "12", replace(first, workspace="other"), replace(first, number=0)):
         with pytest.raises(InvalidArgumentError):
-            mounts.rewind(name, wrong)
+            mounts.rewind(name, wrong, user="ada")
         with pytest.raises(InvalidArgumentError):
-            mounts.drop_history(name, before=wrong)
+            mounts.drop_history(name, before=wrong, user="ada")
     with pytest.raises(InvalidArgumentError, match="NAMESPACE/NAME"):
         mounts.fork(cast(Any, first.number), "pod")
     for note in ("private\nlines", "private" + "é" * 97):
         with pytest.raises(InvalidArgumentError, match="200 bytes") as raised:
-            mounts.save_workspace(name, note=note)
+            mounts.save_workspace(name, note=note, user="ada")
         assert "private" not in str(raised.value)
     with pytest.raises(PolicyDeniedError):
-        mounts.rewind(name, first, user="bob")
+        mounts.rewind(adas(name), first, user="bob")
     with pytest.raises(PolicyDeniedError):
-        mounts.drop_history(name, before=first, user="bob")
+        mounts.drop_history(adas(name), before=first, user="bob")
     with pytest.raises(PolicyDeniedError):
-        mounts.pin(name, first, user="bob")
+        mounts.pin(adas(name), first, user="bob")
     with pytest.raises(PolicyDeniedError):
-        mounts.fork(first, pod, user="bob")
+        mounts.fork(replace(first, workspace=adas(name)), pod, target="work", user="bob")
     assert head(served, first)["checkpoints"] == before
 
 
@@ -101,7 +101,7 @@ def test_concurrent_saves_keep_their_notes(
     served: Cluster, mounts: Client, first: Checkpoint, pool: ThreadPoolExecutor
 ) -> None:
     notes = {f"saver {i}" for i in range(5)}
-    list(pool.map(lambda note: mounts.save_workspace(first.workspace, note=note), notes))
+    list(pool.map(lambda note: mounts.save_workspace(first.workspace, note=note, user="ada"), notes))
     assert notes <= {checkpoint.get("note") for checkpoint in head(served, first)["checkpoints"]}
 
 
@@ -119,25 +119,25 @@ def test_a_rewind_whose_response_is_lost_happens_once(
 
     monkeypatch.setattr(_sync._Transport, "request", lossy)
     monkeypatch.setattr(_api, "RETRY_INTERVAL", 0.05)
-    assert mounts.rewind(first.workspace, first).previous.digest != first.digest
+    assert mounts.rewind(first.workspace, first, user="ada").previous.digest != first.digest
     assert workspace(served, first)["spec"]["rewind"]["request"] == 1
 
 
 def test_a_rewind_that_times_out_never_happens(either: Client, pod: str, first: Checkpoint) -> None:
     either.mount(pod, Workspace("work", first.workspace), user="ada")
     with pytest.raises(WaitTimeoutError, match="never will") as raised:
-        either.rewind(first.workspace, first, timeout=1)
+        either.rewind(first.workspace, first, timeout=1, user="ada")
     either.unmount(pod, "work")
     assert raised.value.reason == "RequestCanceled"
-    assert either.save_workspace(first.workspace).digest != first.digest
-    assert either.rewind(first.workspace, first).checkpoint.digest == first.digest
+    assert either.save_workspace(first.workspace, user="ada").digest != first.digest
+    assert either.rewind(first.workspace, first, user="ada").checkpoint.digest == first.digest
 
 
 def test_a_cancelled_task_cancels_its_rewind(served: Cluster, mounts: Client, pod: str, first: Checkpoint) -> None:
     async def rewind_and_cancel() -> None:
         async with await async_config.new_client_from_config(served.kubeconfig_of("service")) as api_client:
             client = AsyncClient(policy="assistants", namespace=NAMESPACE, api_client=api_client)
-            task = asyncio.create_task(client.rewind(first.workspace, first))
+            task = asyncio.create_task(client.rewind(first.workspace, first, user="ada"))
             await asyncio.to_thread(until, lambda: "rewind" in head(served, first))
             task.cancel()
             with pytest.raises(asyncio.CancelledError, match="never will"):
@@ -145,24 +145,24 @@ def test_a_cancelled_task_cancels_its_rewind(served: Cluster, mounts: Client, po
 
     with mounts.mount(pod, Workspace("work", first.workspace), user="ada"):
         asyncio.run(rewind_and_cancel())
-    assert mounts.save_workspace(first.workspace).digest != first.digest
+    assert mounts.save_workspace(first.workspace, user="ada").digest != first.digest
 
 
 def test_a_promotion_returns_what_undoes_it(served: Cluster, either: Client, pod: str, first: Checkpoint) -> None:
     name = first.workspace
     fork = either.fork(first, pod, user="ada", history_budget="8Mi").workspaces["work"]
     assert either.fork(first, pod, user="ada").workspaces == {"work": fork}
-    status = either.workspace(fork)
+    status = either.workspace(fork, user="ada")
     assert (status.temporary, status.parent, status.history_budget_bytes) == (True, name, 8 << 20)
     with pytest.raises(InvalidArgumentError, match="never retained"):
-        either.delete_workspace(fork, retain=True)
+        either.delete_workspace(fork, retain=True, user="ada")
     save_files(served, fork, fix="fixed")
     assert [change.path for change in either.diff(workspace=fork, user="ada")] == ["fix"]
 
     promoted = either.promote(name, fork, user="ada")
     assert promoted.checkpoint.promoted_from == fork
     assert [either.read(path, workspace=name, user="ada") for path in ("notes", "fix")] == [b"first", b"fixed"]
-    either.rewind(name, promoted.previous)
+    either.rewind(name, promoted.previous, user="ada")
     assert either.read("notes", workspace=name, user="ada") == b"second"
 
     either.unmount(pod, "work")
@@ -174,15 +174,15 @@ def test_a_pin_is_listed_and_can_be_removed_after_an_adoption(either: Client, po
     other_content = replace(first, digest="sha256:" + "f" * 64)
     for _ in range(2):
         with pytest.raises(CheckpointNotFoundError):
-            either.pin(name, other_content)
+            either.pin(name, other_content, user="ada")
         either.pin(name, first, user="ada")
     assert [c for c in either.checkpoints(name, user="ada") if c.pinned] == [first]
 
-    either.delete_workspace(name, retain=True)
+    either.delete_workspace(name, retain=True, user="ada")
     until(lambda: name in [data.name for data in either.retained(user="ada")])
     either.mount(pod, Workspace("work", name, size="32Mi"), user="ada")
-    assert either.workspace(name).pinned == (first.number,)
-    either.unpin(name, first.number)
+    assert either.workspace(name, user="ada").pinned == (first.number,)
+    either.unpin(name, first.number, user="ada")
     assert not any(c.pinned for c in either.checkpoints(name, user="ada"))
 
 
@@ -191,9 +191,9 @@ def test_a_save_warns_only_of_recent_drops_for_space(served: Cluster, mounts: Cl
         directory = workspace_directory(served, first.workspace)
         until(lambda: commit(directory, read_head(directory) | {"dropped": {"count": count, "time": at}}))
         save_files(served, first.workspace, notes=at)
-        mounts.save_workspace(first.workspace)
+        mounts.save_workspace(first.workspace, user="ada")
 
     drop_and_save(1, "2020-01-01T00:00:00Z")
     with pytest.warns(WorkspaceWarning, match="(?s)CheckpointsDropped.*2 in all.*history_budget="):
         drop_and_save(2, datetime.now(UTC).isoformat())
-    assert mounts.workspace(first.workspace).dropped_checkpoints == 2
+    assert mounts.workspace(first.workspace, user="ada").dropped_checkpoints == 2

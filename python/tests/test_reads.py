@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from agent import Agent
-from cluster import NAMESPACE, Cluster, required
+from cluster import NAMESPACE, Cluster, adas, required
 from repository import URL
 
 from node_mounts import Change, Client, InvalidArgumentError, MountError, PatchSummary, PolicyDeniedError, Workspace
@@ -33,7 +33,9 @@ def workspace(mounts: Client, agent: Agent, served: Cluster) -> str:
     """The fake agent stores nothing, so this gives its workspace BASE and TURNS afterwards."""
     name = "ws-" + secrets.token_hex(4)
     mounts.mount(agent.pod, Workspace("work", name, git=URL, ref=COMMIT, size="64Mi"), user="ada").unmount()
-    directory = served.store / NAMESPACE / served.call("GET", served.path("workspaces", name))["status"]["storeID"]
+    directory = (
+        served.store / NAMESPACE / served.call("GET", served.path("workspaces", adas(name)))["status"]["storeID"]
+    )
     history = json.dumps({"url": URL, "commit": COMMIT, "git": BASE, "turns": TURNS})
     subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "history", history, directory], check=True)
     return name
@@ -78,7 +80,7 @@ def test_a_read_that_cannot_be_served_says_why(mounts: Client, workspace: str) -
     with pytest.raises(InvalidArgumentError, match="more than 4 bytes"):
         mounts.read("README", workspace=workspace, max_bytes=4, user="ada")
     with pytest.raises(PolicyDeniedError):
-        mounts.checkpoints(workspace, user="bob")
+        mounts.checkpoints(adas(workspace), user="bob")
 
 
 def test_a_burst_of_reads_succeeds(mounts: Client, workspace: str) -> None:
@@ -107,7 +109,8 @@ def test_the_cli_agrees_and_sends_no_control_characters_to_a_terminal(
     env = os.environ | {"KUBECONFIG": served.kubeconfig_of("service")}
 
     def cli(arguments: str) -> list[str]:
-        return [required("NODE_MOUNTS_CLI"), *arguments.replace("NAME", workspace).split(), "--policy=assistants"]
+        words = arguments.replace("NAME", workspace).split()
+        return [required("NODE_MOUNTS_CLI"), *words, "--policy=assistants", "--user=ada"]
 
     first, second = mounts.checkpoints(workspace, user="ada")
     listed = json.loads(subprocess.check_output(cli("checkpoints NAME -o json"), env=env))["checkpoints"]

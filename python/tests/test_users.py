@@ -40,12 +40,12 @@ def test_deleting_a_user_leaves_only_the_others(either: Client, served: Cluster,
     either.unmount(pod, "deleted", user=user)
     snapshot = either.snapshot_workspace(mounted.name, user=user)
     either.fork(mounted.name, pod, target="fork", user=user)
-    either.delete_workspace(deleted.name, retain=True)
+    either.delete_workspace(deleted.name, retain=True, user=user)
     until(lambda: either.retained(user=user))
 
     with pytest.raises(InvalidArgumentError):
         either.delete_user("")
     either.delete_user(user)
     assert (either.workspaces(user=user), either.retained(user=user)) == ([], [])
-    assert served.http("GET", f"{served.path('mountsnapshots')}/{snapshot.name}").status == 404
+    assert served.http("GET", f"{served.path('mountsnapshots')}/{snapshot.object_name}").status == 404
     assert [found.pod for found in either.workspaces(user=user + "2")] == [pod]

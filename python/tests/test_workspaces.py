@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 from agent import Agent
-from cluster import GUIDE, NAMESPACE, Cluster, until
+from cluster import GUIDE, NAMESPACE, Cluster, adas, until
 from kubernetes import config
 from repository import URL, Repository
 
@@ -50,7 +50,7 @@ def test_a_reuse_needs_no_git_server_and_only_grows(
         either.mount(agent.pod, replace(work, ref="main"), user="ada")
     either.mount(agent.pod, work, user="ada")
     with pytest.raises(PolicyDeniedError, match="another user"):
-        either.mount(agent.pod, replace(work, size="1Gi"), user="bob")
+        either.mount(agent.pod, replace(work, name=adas(work.name), size="1Gi"), user="bob")
     either.save_workspace(work.name, user="ada")
     status = either.workspace(work.name, user="ada")
     assert (status.size_bytes, status.pod) == (128 << 20, agent.pod)
@@ -60,10 +60,10 @@ def test_a_reuse_needs_no_git_server_and_only_grows(
         with pytest.raises(InvalidArgumentError, match=r"(?s)the workspace .*delete_workspace\(\)"):
             refused(agent.pod, "work", user="ada")
     either.unmount(agent.pod, "work")
-    assert (status := either.workspace(work.name)).saved_at
+    assert (status := either.workspace(work.name, user="ada")).saved_at
     assert not status.pod
-    either.delete_workspace(work.name)
-    either.delete_workspace(work.name)
+    either.delete_workspace(work.name, user="ada")
+    either.delete_workspace(work.name, user="ada")
 
 
 def test_concurrent_calls_create_one_workspace(
@@ -82,7 +82,7 @@ def test_a_refused_creation_or_growth_can_be_corrected(mounts: Client, pod: str,
         with pytest.raises(PolicyDeniedError):
             mounts.mount(pod, replace(work, git=URL, ref="a" * 40, size="3Gi"), user="ada")
         mounts.mount(pod, replace(work, git=URL, ref="a" * 40, size=size << 20), user="ada")
-        assert mounts.workspace(work.name).size_bytes == size << 20
+        assert mounts.workspace(work.name, user="ada").size_bytes == size << 20
 
 
 def test_a_copy_that_the_node_cannot_grow_fails_and_stays_mounted(either: Client, agent: Agent) -> None:
@@ -115,24 +115,24 @@ def test_an_unmount_and_the_next_pod_wait_for_the_final_save_and_say_so(
         agent.save_report = {}
         for call in calls:
             call.result()
-        assert mounts.workspace(work.name).pod == other.pod
+        assert mounts.workspace(work.name, user="ada").pod == other.pod
 
 
 def test_a_resume_that_has_lost_changes_warns_until_that_is_accepted(
     served: Cluster, either: Client, agent: Agent, work: Workspace
 ) -> None:
     assert not either.mount(agent.pod, work, user="ada").changes_lost
-    writer = str(either.workspace(work.name).writer)
-    either.take_over(work.name, writer)
+    writer = str(either.workspace(work.name, user="ada").writer)
+    either.take_over(work.name, writer, user="ada")
     with Agent(served, served.add_pod()) as other:
         with pytest.warns(WorkspaceWarning, match=f"(?s)ChangesLost: .*{agent.pod}.*accept_loss"):
             mounted = either.mount(other.pod, work, user="ada")
         assert mounted.changes_lost == {work.target: Loss("takeover", datetime(2026, 1, 1, tzinfo=UTC))}
-        either.accept_loss(work.name, writer)
-        until(lambda: not either.workspace(work.name).changes_lost)
+        either.accept_loss(work.name, writer, user="ada")
+        until(lambda: not either.workspace(work.name, user="ada").changes_lost)
         until(lambda: all(len(o["status"]["conditions"]) == 1 for o in served.objects()))
         either.mount(other.pod, work, user="ada")
-        either.discard_recovered(work.name, writer)
-        either.accept_damage(work.name, "damaged-3")
-        (spec,) = (o["spec"] for o in served.objects("workspaces") if o["metadata"]["name"] == work.name)
+        either.discard_recovered(work.name, writer, user="ada")
+        either.accept_damage(work.name, "damaged-3", user="ada")
+        (spec,) = (o["spec"] for o in served.objects("workspaces") if o["metadata"]["name"] == adas(work.name))
         assert (spec["acceptLoss"], spec["discard"], spec["acceptDamage"]) == ([writer], [writer], "damaged-3")

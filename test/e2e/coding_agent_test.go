@@ -15,7 +15,7 @@ from node_mounts import Client, Workspace
 from node_mounts.sandboxes import SandboxClient
 options = {"policy": "coding-agent", "namespace": "datalayer-runtimes"}
 with SandboxClient(**options) as sandboxes, Client(**options) as mounts:
-    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[Workspace("app", "ada-app")])
+    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[Workspace("app", "app")])
     mounts.fork(sandbox.checkpoint(), sandbox, target="try", user="ada")
     print(sandbox.commands.run("../.git/venv/bin/python -c 'import inflection; print(inflection.__file__)'", cwd="/home/try/docs").stdout)
 END`

@@ -14,6 +14,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -84,10 +85,10 @@ func deletedUserLeavesNoWorkspace(t *testing.T, w *world, r reader) {
 	old := w.server(t, "emm", "old")
 	w.in(t, old, "sh", "-c", "echo private >~/diary")
 	callHub(t, r, "DELETE", "users/emm/servers/old")
-	r.do(t, "kubectl wait --for=delete pod/"+old.Name+" -n jhub --timeout=5m && kubectl delete workspace "+old.Name+" -n jhub")
+	r.do(t, "kubectl wait --for=delete pod/"+old.Name+" -n jhub --timeout=5m && kubectl delete workspace "+objectname.Prefix("jupyterhub", "emm")+old.Name+" -n jhub")
 
 	wantMatch(t, deleteHubUser(t, r, "emm"), `Workspace +jupyter-emm `, `RetainedData .*`+old.Name)
-	if left := r.do(t, "kubectl get workspaces,retaineddata -n jhub -o name"); left != "workspace.mounts.datalayer.io/jupyter-emmy\n" {
+	if left := r.do(t, "kubectl get workspaces,retaineddata -n jhub -o name"); left != "workspace.mounts.datalayer.io/"+objectname.Prefix("jupyterhub", "emmy")+"jupyter-emmy\n" {
 		t.Errorf("the namespace has\n%s", left)
 	}
 	w.refused(t, logIn(t, w, r, "emm"), "cat", "/home/jovyan/diary")

@@ -385,7 +385,7 @@ func rolesAllowHistory(t *testing.T, c twoNodes) {
 	s := c.newService(t)
 	c.second.run(t, c.second.here(pooled(t, "own", nil)))
 	out := s.python(t, "sandbox = 'own'\n"+codeBlocks(t, historyPage, "python")[0])
-	wantMatch(t, out, `^\('ada-story-\w+',\)$`)
+	wantMatch(t, out, `^\('story-\w+',\)$`)
 
 	admin := c.admin(t)
 	admin.do(t, ordinaryUser)
@@ -402,10 +402,10 @@ node-mounts delete workspace attempt
 node-mounts unpin mine $number
 node-mounts drop-history mine`)
 	for _, command := range []string{
-		"save ada-story --note stolen", "rewind ada-story 1", "drop-history ada-story --before 1",
-		"fork ada-story own --checkpoint 1 --target stolen", "pin ada-story 1",
+		"save story --note stolen", "rewind story 1", "drop-history story --before 1",
+		"fork story own --checkpoint 1 --target stolen", "pin story 1",
 	} {
-		out, err := user.run(t, "node-mounts "+command, "")
+		out, err := user.run(t, "node-mounts "+command+" --user ada --policy assistants", "")
 		if err == nil {
 			t.Errorf("%s has succeeded", command)
 		}

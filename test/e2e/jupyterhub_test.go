@@ -22,6 +22,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
@@ -91,7 +92,7 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 	t.Run("a workspace is the home", func(t *testing.T) {
 		r.follow(t, jupyterHubPage, "A workspace as the home")
 		homeOutlivesServer(t, w, r, hubUser{"emmy", "", 1000})
-		r.do(t, "kubectl get workspace jupyter-emmy -n jhub")
+		r.do(t, "kubectl get workspace "+objectname.Prefix("jupyterhub", "emmy")+"jupyter-emmy -n jhub")
 	})
 	t.Run("a deleted user's name gives no workspace", func(t *testing.T) { deletedUserLeavesNoWorkspace(t, w, r) })
 	t.Run("users keep their volumes", func(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
 // venvEnv is a new Python environment with the wheel, JupyterHub and agent-sandbox's SDK.
@@ -41,7 +43,7 @@ func followPythonGuide(t *testing.T, w *world) {
 			t.Fatalf("example %d: %v\n%s", i+1, err, out)
 		}
 	}
-	r.do(t, "kubectl wait --for=delete -n "+runtimes+" --timeout=60s mountsnapshot/prepared $(kubectl get mountbindings -n "+runtimes+" -o name | grep sandbox-claim-)")
+	r.do(t, "kubectl wait --for=delete -n "+runtimes+" --timeout=60s mountsnapshot/"+objectname.Prefix("assistants", "ada")+"prepared $(kubectl get mountbindings -n "+runtimes+" -o name | grep sandbox-claim-)")
 
 	r.do(t, ordinaryUser)
 	p := w.run(t, pooled(t, "own", nil))

@@ -73,7 +73,7 @@ const servicePrelude = `
 import io, subprocess, sys, tarfile
 import pytest
 from k8s_agent_sandbox import SandboxClient
-from node_mounts import Client, PolicyDeniedError, Workspace
+from node_mounts import Client, PolicyDeniedError, Workspace, object_name
 
 namespace = "datalayer-runtimes"
 sandboxes, mounts = SandboxClient(), Client(policy="assistants", namespace=namespace)
@@ -160,7 +160,7 @@ func workspaceFollowsClaims(t *testing.T, c twoNodes, from, to string) {
 	t.Run("only its user gets the result", func(t *testing.T) { onlyItsUserReads(t, s, second.name) })
 	s.python(t, fmt.Sprintf(`sandboxes.delete_sandbox(%q, namespace)
 mounts.delete_workspace("ada", user="ada")
-mounts.delete_snapshot("best")`, second.name))
+mounts.delete_snapshot("best", user="ada")`, second.name))
 }
 
 // documentedDifferences is what rsync says of the device and the attribute that a restore omits.
@@ -185,15 +185,16 @@ func onlyItsUserReads(t *testing.T, s service, claim string) {
 sys.stdout.flush()
 print(tarfile.open("changes.tar").extractfile("old").read())
 sandbox = sandboxes.get_sandbox(%q, namespace)
+adas, best = (object_name("assistants", "ada", name) for name in ("ada", "best"))
 for call in [
-    lambda: mounts.mount(sandbox, Workspace("stolen", "ada"), user="bob"),
-    lambda: mounts.checkpoints("ada", user="bob"),
-    lambda: mounts.read("test.txt", workspace="ada", user="bob"),
-    lambda: mounts.diff(workspace="ada", user="bob"),
-    lambda: mounts.export(io.BytesIO(), workspace="ada", user="bob"),
-    lambda: mounts.export(io.BytesIO(), snapshot="best", user="bob"),
-    lambda: mounts.snapshot_workspace("ada", user="bob"),
-    lambda: mounts.delete_workspace("ada", user="bob"),
+    lambda: mounts.mount(sandbox, Workspace("stolen", adas), user="bob"),
+    lambda: mounts.checkpoints(adas, user="bob"),
+    lambda: mounts.read("test.txt", workspace=adas, user="bob"),
+    lambda: mounts.diff(workspace=adas, user="bob"),
+    lambda: mounts.export(io.BytesIO(), workspace=adas, user="bob"),
+    lambda: mounts.export(io.BytesIO(), snapshot=best, user="bob"),
+    lambda: mounts.snapshot_workspace(adas, user="bob"),
+    lambda: mounts.delete_workspace(adas, user="bob"),
 ]:
     with pytest.raises(PolicyDeniedError):
         call()`, claim))

@@ -86,11 +86,11 @@ func (f *fleet) deletesAUser(t *testing.T) {
 		t.Errorf("the folder is not that of $(user):\n%s", out)
 	}
 
-	if out, status := f.command(t, "delete-user", name, "-A", "--timeout=3s"); status == 0 {
+	if out, status := f.command(t, "delete-user", name, "-A", "--all-policies", "--timeout=3s"); status == 0 {
 		t.Errorf("the command has not waited for the final save:\n%s", out)
 	}
 	must(t, writer.Release(t.Context(), "a"))
-	f.run(t, user{}, 0, "delete-user bucket -A", "What remains", "home folder")
+	f.run(t, user{}, 0, "delete-user bucket -A --all-policies", "What remains", "home folder")
 	if got := f.inventory(t); !slices.Equal(got, want) {
 		t.Errorf("the objects are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}

@@ -110,6 +110,12 @@ spec:
         (variables.creates || variables.spec.?idleTTLSeconds != variables.oldSpec.?idleTTLSeconds)
     - name: templatedMounts
       expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
+    # The Workspaces and MountSnapshots that the request can create or change. generateName has been applied by now.
+    - name: writtenNames
+      expression: "variables.hasData ? [object.metadata.name] : variables.templatedMounts.map(m, m.workspace.name)"
+    # The names of a service's users start with this and a hash of the user (docs/reference/object-names.md).
+    - name: policyPrefix
+      expression: '"u--" + string(variables.policy) + "."'
     {{- range $verb := list "create" "patch" "delete" }}
     - name: may{{ title $verb }}Workspaces
       expression: >-
@@ -168,6 +174,12 @@ spec:
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+    - expression: >-
+        !variables.writesSpec || variables.writtenNames.all(name, !name.startsWith("u--") ||
+        (has(variables.spec.user) && !has(variables.spec.author) && name.startsWith(variables.policyPrefix) &&
+        name.substring(size(variables.policyPrefix)).matches("^[0-9a-f]{24}[.]")))
+      reason: Forbidden
+      message: "a name that starts with u-- is reserved for the users of a service under the MountPolicy in that name: choose another name"
     # A template must allow nothing that the requester could not do to the Workspace itself.
     - expression: >-
         !variables.writesSpec || size(variables.templatedMounts) == 0 ||

@@ -28,7 +28,7 @@ checkpoint or base that has it. A path that ends with a slash is a directory who
 damaged. It exits with 3 if it finds damage, and with 1 if it could not read something. With a
 fork, it also checks its parent.`,
 		Example: `  node-mounts store check /backup/2026-01-31
-  node-mounts store check s3://my-bucket/store team-a/ada-app`,
+  node-mounts store check s3://my-bucket/store team-a/ada/app`,
 		Args: cmdline.ArgsBetween(1, 2, "a STORE"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			return checkStore(cmd.Context(), cmd.OutOrStdout(), from, parseSelection(args))

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
@@ -29,7 +30,7 @@ func Command(open BucketOpener) *cobra.Command {
 		Long: `These commands read a STORE: the directory ` + storedir.Root + ` of the shared volume, a bucket
 with its URL as in the Helm value store.url, or a copy of either. They may run while workspaces are
 being saved, and none of them changes its STORE. NAMESPACE selects the directories of one
-namespace, and NAMESPACE/NAME those of one name or ID.
+namespace, and NAMESPACE/NAME those of one name or ID. For a service's user, write NAMESPACE/USER/NAME.
 
 For s3://, gs:// and azblob://, they use the same credentials as the cloud's own tools. A STORE needs
 only the rights to list and to read.`,
@@ -77,7 +78,8 @@ func (s selection) find(ctx context.Context, store storage.Storage) ([]backup.Di
 			return true, nil
 		}
 		r, err := backup.BestRecord(ctx, d.Enclosing().In(store))
-		return r.Object.Name == s.name, err
+		ownersName := r.Object.Owner + "/" + objectname.Plain(r.Object.Name)
+		return s.name == r.Object.Name || s.name == ownersName, err
 	}
 	var selected []backup.Directory
 	for d, match := range backup.Each(ctx, all, hasName) {
@@ -121,7 +123,7 @@ func describeDirectory(d backup.Directory, r records.Record) string {
 	if r.Object.Name == "" {
 		return cmdline.QuotePath(d.String())
 	}
-	return fmt.Sprintf("%s (%s)", cmdline.QuotePath(d.String()), cmdline.QuotePath(r.Object.Name))
+	return fmt.Sprintf("%s (%s)", cmdline.QuotePath(d.String()), cmdline.QuotePath(objectname.Plain(r.Object.Name)))
 }
 
 // directoryErrors collects the errors of a command that goes on with the other directories.

@@ -37,8 +37,8 @@ It leaves a workspace in TARGET as it is if that is newer, or has files that STO
 damage or a rollback. It then goes on with the others, and exits with 3. It lists forks, which are
 temporary, and does not copy them.`,
 		Example: `  node-mounts store copy s3://my-bucket/store gs://new-bucket/store
-  node-mounts store copy /backup/2026-01-31 /store team-a/ada-app
-  node-mounts store copy /backup/2026-01-31 /store team-a/ada-app --repair`,
+  node-mounts store copy /backup/2026-01-31 /store team-a/ada/app
+  node-mounts store copy /backup/2026-01-31 /store team-a/ada/app --repair`,
 		Args: cmdline.ArgsBetween(2, 3, "a STORE and a TARGET"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			to, err := open.locate(cmd.Context(), args[0])

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -74,7 +75,7 @@ of its object, Purged, or Unreadable. Recovered changes are those of a node that
 after a takeover. Names and notes with special characters are quoted.`,
 		Example: `  node-mounts store list /backup/2026-01-31
   node-mounts store list 's3://my-bucket/store?region=eu-west-1'
-  node-mounts store list /backup/2026-01-31 team-a/ada-app --checkpoints`,
+  node-mounts store list /backup/2026-01-31 team-a/ada/app --checkpoints`,
 		Args: cmdline.ArgsBetween(1, 2, "a STORE"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			return o.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr(), from, parseSelection(args))
@@ -168,7 +169,7 @@ func stateOf(d backup.Directory, r records.Record) string {
 
 // row returns the cells that identify a directory, followed by more. Each is quoted if it has special characters.
 func (d storedDirectory) row(more ...string) []string {
-	cells := append([]string{d.Namespace, d.Name, d.ID, d.Recovered}, more...)
+	cells := append([]string{d.Namespace, objectname.Plain(d.Name), d.ID, d.Recovered}, more...)
 	for i, cell := range cells {
 		cells[i] = cmdline.QuotePath(cell)
 	}
@@ -186,7 +187,7 @@ func printStoredDirectories(out io.Writer, all []storedDirectory) error {
 		if len(d.Checkpoints) > 0 {
 			savedAt = formatSavedAt(d.Checkpoints[len(d.Checkpoints)-1])
 		}
-		rows = append(rows, d.row(string(d.Kind), d.Parent.Name, d.Owner, d.State, count, savedAt, cmdline.FormatBytes(d.Bytes), d.Problem))
+		rows = append(rows, d.row(string(d.Kind), objectname.Plain(d.Parent.Name), d.Owner, d.State, count, savedAt, cmdline.FormatBytes(d.Bytes), d.Problem))
 		hasRecovered = hasRecovered || d.Recovered != ""
 		hasFork = hasFork || d.Parent.ID != ""
 		hasProblem = hasProblem || d.Problem != ""

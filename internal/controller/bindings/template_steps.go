@@ -10,6 +10,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -157,6 +158,11 @@ func (t template) updatedSpec(w *v1alpha1.Workspace) v1alpha1.WorkspaceSpec {
 func (s *shared) checkCreation(t template) error {
 	if !t.CanCreate() {
 		return access.CheckWorkspace(t.name, nil)
+	}
+	// Admission has checked the policy in a derived name, but cannot compute the hash of the user.
+	ownPrefix := objectname.Prefix(t.object.Spec.PolicyName(), t.object.Spec.User)
+	if prefix, _ := objectname.Split(t.name); prefix != "" && prefix != ownPrefix {
+		return access.Problemf(v1alpha1.ReasonPolicyDenied, "the name `%s` is reserved for another user: choose another name", t.name)
 	}
 	if err := s.checkRetainedPolicy(t); err != nil {
 		return err

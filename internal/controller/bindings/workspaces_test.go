@@ -84,7 +84,9 @@ func TestAWorkspaceDoesNotCarryItsSizeToAnotherPolicyRuleOrRepository(t *testing
 	for name, lower := range map[string]func(*fixture, *v1alpha1.Workspace){
 		"policy": func(f *fixture, w *v1alpha1.Workspace) {
 			w.Spec.Policy = "generous"
-			f.allow(emptyUpTo("16Mi"))
+			sharing := emptyUpTo("16Mi")
+			sharing.CopyOnWrite.WorkspaceNames = []string{w.Name}
+			f.allow(sharing)
 		},
 		"rule": func(f *fixture, _ *v1alpha1.Workspace) {
 			withoutExec := emptyUpTo("1Gi")

@@ -334,10 +334,13 @@ func (f *fixture) wantEveryFormat(t *testing.T, who string, e client.Export, acc
 func (f *fixture) readersAreMounters(t *testing.T) {
 	const denied = v1alpha1.ReasonPolicyDenied
 	e, series, _ := f.gitWorkspace(t, threeTurns())
-	sharing := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{WorkspaceNames: []string{e.Spec.WorkspaceName}}))
-	otherURL := f.newPolicy(t, gitRule("https://example.org/other", v1alpha1.CopyOnWriteRule{}))
+	shared := []string{e.Spec.WorkspaceName}
+	sharing := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{WorkspaceNames: shared}))
+	otherService := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{}))
+	otherURL := f.newPolicy(t, gitRule("https://example.org/other", v1alpha1.CopyOnWriteRule{WorkspaceNames: shared}))
 	f.wantEveryFormat(t, "its user", e, v1alpha1.Access{User: "ada"}, "")
 	f.wantEveryFormat(t, "a service for another user", e, v1alpha1.Access{User: "bob"}, denied)
+	f.wantEveryFormat(t, "another service's user with the same name", e, v1alpha1.Access{User: "ada", Policy: otherService}, denied)
 	f.wantEveryFormat(t, "a service without a user", e, v1alpha1.Access{}, denied)
 	f.wantEveryFormat(t, "an author with its user's name", e, v1alpha1.Access{Author: &v1alpha1.Author{Name: "ada", Groups: []string{"system:masters"}}}, denied)
 	f.wantEveryFormat(t, "a user with whom it is shared", e, v1alpha1.Access{User: "bob", Policy: sharing}, "")
@@ -347,7 +350,7 @@ func (f *fixture) readersAreMounters(t *testing.T) {
 	f.setStatus(t, e, func(s *v1alpha1.WorkspaceStatus) {
 		s.Snapshot = v1alpha1.BaseSnapshot{Ref: "bobs@id-bobs@" + pack.Sum(nil).String(), Shared: true}
 	})
-	withSnapshot := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{SnapshotNames: []string{"bobs"}}))
+	withSnapshot := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{SnapshotNames: []string{"bobs"}, WorkspaceNames: shared}))
 	f.wantEveryFormat(t, "its user, while its base snapshot is shared", e, v1alpha1.Access{User: "ada", Policy: withSnapshot}, "")
 	f.wantEveryFormat(t, "its user, once its base snapshot is not shared", e, v1alpha1.Access{User: "ada"}, denied)
 

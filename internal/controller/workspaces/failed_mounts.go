@@ -12,6 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // A mount that fails leaves nothing in the store, so a workspace learns of it from its MountBindings. The resulting
@@ -44,7 +45,7 @@ func (r *reconciler) findFailedMount(w *v1alpha1.Workspace) v1alpha1.MountStatus
 	var failures []v1alpha1.MountStatus
 	for _, o := range r.bindings.Find(w.Namespace, w.Name) {
 		binding := o.(*v1alpha1.MountBinding)
-		if !v1alpha1.OwnerOf(w.Spec.Access).Is(binding.Spec.Access) {
+		if !policy.IsSameOwner(binding.Spec.Access, w.Spec.Access) {
 			continue
 		}
 		for _, m := range binding.Spec.Mounts {

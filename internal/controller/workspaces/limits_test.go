@@ -22,6 +22,7 @@ func (f *workspaces) filledLeaving(room int64) *v1alpha1.Workspace {
 	f.Helper()
 	w := f.filled("16Mi")
 	f.limit(grant.FormatSize(w.StoredBytes() + room))
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Policy = f.user.Policy })
 	return w
 }
 

@@ -22,7 +22,7 @@ func (r *Request) StartFrom(a v1alpha1.Access, stored any) {
 	if workspace == nil {
 		return
 	}
-	if !isSameOwner(a, workspace.Spec.Access) {
+	if !IsSameOwner(a, workspace.Spec.Access) {
 		r.Workspace = workspace.Name
 		r.isFork = workspace.Spec.Fork != nil
 	}
@@ -33,16 +33,16 @@ func (r *Request) StartFrom(a v1alpha1.Access, stored any) {
 
 // ownsSnapshot reports whether a snapshot is the requester's own. A requester without a user owns none.
 func ownsSnapshot(a v1alpha1.Access, s *v1alpha1.MountSnapshot) bool {
-	return a.UserName() != "" && a.UserID() == s.Spec.UserID()
+	return a.UserName() != "" && IsSameOwner(a, s.Spec.Access)
 }
 
-// isSameOwner reports whether a workspace is the requester's own.
-func isSameOwner(a, owner v1alpha1.Access) bool {
+// IsSameOwner reports whether an object with the access owner belongs to the requester a.
+func IsSameOwner(a, owner v1alpha1.Access) bool {
 	if a.UserID() != owner.UserID() {
 		return false
 	}
-	// Without a user, only the policy distinguishes the workspaces of two services.
-	return a.UserName() != "" || a.PolicyName() == owner.PolicyName()
+	// Kubernetes authenticates an author. A service can name any user, so only the policy distinguishes two services.
+	return a.Author != nil || a.PolicyName() == owner.PolicyName()
 }
 
 // CheckUse returns a refusal unless the policy allows a to read stored, a ready MountSnapshot or a prepared Workspace:

@@ -51,13 +51,18 @@ func labelAsOwner(key, value string) SecretOwner {
 func NamesOwner(secret metav1.Object, id string) bool {
 	annotations := secret.GetAnnotations()
 	owners := []SecretOwner{authorAsOwner(annotations[v1alpha1.AuthorAnnotation])}
-	for policy := range strings.SplitSeq(annotations[policyAnnotation], ",") {
-		owners = append(owners, userAsOwner(annotations[userAnnotation], strings.TrimSpace(policy)))
+	for _, policy := range SecretPolicies(secret) {
+		owners = append(owners, userAsOwner(annotations[userAnnotation], policy))
 	}
 	for key, value := range secret.GetLabels() {
 		owners = append(owners, labelAsOwner(key, value))
 	}
 	return slices.ContainsFunc(owners, func(owner SecretOwner) bool { return owner.ID == id })
+}
+
+// SecretPolicies returns the MountPolicies that a Secret of a service's user lists.
+func SecretPolicies(secret metav1.Object) []string {
+	return strings.Fields(strings.ReplaceAll(secret.GetAnnotations()[policyAnnotation], ",", " "))
 }
 
 // IsUsersSecret reports whether a Secret names an author, or a service's user under any policy. name must not be empty.

@@ -39,6 +39,7 @@ from ._mounts import (
     Workspace,
 )
 from ._names import expand_name
+from ._object_names import ObjectName, object_name
 from ._sync import Client, Mounted
 from ._types import (
     Change,
@@ -89,6 +90,7 @@ __all__ = [
     "Mounted",
     "NoSpaceError",
     "NodeMountsError",
+    "ObjectName",
     "PatchSummary",
     "Pod",
     "PolicyDeniedError",
@@ -112,4 +114,5 @@ __all__ = [
     "WorkspaceStatus",
     "WorkspaceWarning",
     "expand_name",
+    "object_name",
 ]

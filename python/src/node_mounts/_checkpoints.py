@@ -3,13 +3,14 @@
 from datetime import datetime
 
 from ._errors import invalid_argument
+from ._object_names import Names, plain_text
 from ._types import Checkpoint, Json
 
 
-def parse_checkpoint(fields: Json, workspace: str, namespace: str) -> Checkpoint:
-    """Returns the checkpoint that has these fields, as in a Workspace's status.checkpoint."""
+def parse_checkpoint(fields: Json, workspace: str, namespace: str, names: Names) -> Checkpoint:
+    """Returns the checkpoint that has these fields, as in the status.checkpoint of the object `workspace`."""
     return Checkpoint(
-        workspace=workspace,
+        workspace=names.to_plain(workspace),
         namespace=namespace,
         number=fields["number"],
         digest=fields["digest"],
@@ -17,7 +18,7 @@ def parse_checkpoint(fields: Json, workspace: str, namespace: str) -> Checkpoint
         note=fields.get("note"),
         added_bytes=fields.get("addedBytes", 0),
         rewound_to=fields.get("rewoundTo"),
-        promoted_from=fields.get("promotedFrom"),
+        promoted_from=names.to_plain(fields["promotedFrom"]) if "promotedFrom" in fields else None,
         pinned=fields.get("pinned", False),
     )
 
@@ -25,7 +26,8 @@ def parse_checkpoint(fields: Json, workspace: str, namespace: str) -> Checkpoint
 def select_checkpoint(checkpoint: Checkpoint | int, workspace: str, namespace: str, argument: str) -> Json:
     """Returns the fields `checkpoint` and, if it is known, `digest` that select one of a workspace's checkpoints."""
     if isinstance(checkpoint, Checkpoint):
-        if (checkpoint.workspace, checkpoint.namespace) != (workspace, namespace):
+        # Either name may be an object's. The digest distinguishes the checkpoints of two users with the same name.
+        if (plain_text(checkpoint.workspace), checkpoint.namespace) != (plain_text(workspace), namespace):
             message = f"the checkpoint is of {checkpoint.namespace}/{checkpoint.workspace}, not {namespace}/{workspace}"
             raise invalid_argument(argument, message, remedy="Pass a checkpoint of the same workspace.")
         if checkpoint.number == 0:

@@ -2,12 +2,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from . import _reasons
+from ._object_names import plain_text
 
 
 class NodeMountsError(Exception):
     """The base of this package's exceptions. Programs act on the class or `reason`; the texts are for people."""
 
     def __init__(self, reason: str, message: str, remedy: str, target: str | None = None) -> None:
+        message = plain_text(message)
         super().__init__(reason, message, remedy)
         self.reason = reason
         self.message = message
@@ -117,7 +119,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "PolicyDenied": "Check Client(policy=...) and user=, and mount what that MountPolicy allows.",
     "TargetTaken": "Choose another target, or first call unmount() for the mount that has this one.",
     "SecretRefused": "Check the Secret's name and keys, and give it the label mounts.datalayer.io/mountable=true.",
-    "SnapshotNotFound": "Correct the name, or pass the result of snapshot(). A snapshot is deleted when its ttl ends.",
+    "SnapshotNotFound": "Correct the name or user=, or pass ObjectName(...) for a shared snapshot. Its ttl may have"
+    " ended.",
     "SnapshotRefused": "Call snapshot() again, and mount the result.",
     "SnapshotFailed": "Remove the cause, and call snapshot() again. The workspace is unaffected.",
     "CopyNotFound": "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first.",
@@ -133,7 +136,7 @@ _REMEDIES = _reasons.REMEDIES | {
     "InProgress": "Repeat the call to keep waiting, or pass a longer timeout=.",
     "SnapshotNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
     "Unmounting": "Repeat the call to keep waiting, or pass a longer timeout=. workspace() shows if a save fails.",
-    "WorkspaceNotFound": "Correct the name, or create it: pass Workspace(...) with a base or a size= to mount().",
+    "WorkspaceNotFound": "Correct the name or user=, or create it: mount() a Workspace(...) with a base or a size=.",
     "WorkspaceConflict": "Omit the base to continue it, pass another name, or call delete_workspace() first.",
     "RetainedDataConflict": "To get the files back, pass the base that retained() shows, under their policy. Or pass"
     " another name, or call purge() first.",

@@ -20,6 +20,7 @@ from urllib.parse import urlencode
 from ._api import EXPORTS, Api
 from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
+from ._object_names import Names, object_name
 from ._scope import find_access, split_name
 from ._types import Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
 
@@ -51,7 +52,7 @@ class Export:
     async def checkpoints(self) -> list[Checkpoint]:
         _, name, namespace = self._source()
         lines, _ = await self._download_lines("checkpoints", {})
-        return [parse_checkpoint(fields, name, namespace) for fields in lines]
+        return [parse_checkpoint(fields, name, namespace, Names(self.policy, self.user)) for fields in lines]
 
     async def listdir(self, path: str) -> Listing:
         lines, result = await self._download_lines("directory", _path_option(path))
@@ -88,14 +89,18 @@ class Export:
         return result.get("message")
 
     def _source(self) -> tuple[str, str, str]:
-        """Returns the field of the spec, the name and the namespace."""
+        """Returns the field of the spec, the object's name and the namespace."""
         if self.snapshot is None and self.workspace is not None:
-            return "workspaceName", *split_name(self.workspace, self.namespace, "workspace")
+            return "workspaceName", *self._locate(self.workspace, "workspace")
         if self.snapshot is None or self.workspace is not None:
             raise invalid_argument(None, "the call needs exactly one source", remedy="Pass snapshot= or workspace=.")
         if isinstance(self.snapshot, Snapshot):
-            return "snapshotName", self.snapshot.name, self.snapshot.namespace
-        return "snapshotName", *split_name(self.snapshot, self.namespace, "snapshot")
+            return "snapshotName", self.snapshot.object_name, self.snapshot.namespace
+        return "snapshotName", *self._locate(self.snapshot, "snapshot")
+
+    def _locate(self, source: str, argument: str) -> tuple[str, str]:
+        name, namespace = split_name(source, self.namespace, argument)
+        return object_name(self.policy, self.user, name), namespace
 
     def _selectors(self, name: str, namespace: str) -> Options:
         """Returns the options that select checkpoints of the source with this name."""

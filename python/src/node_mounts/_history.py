@@ -10,6 +10,7 @@ from contextlib import suppress
 from ._api import SNAPSHOTS, Api, ready_condition
 from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import ApiError, NodeMountsError, WaitTimeoutError, WorkspaceWarning, invalid_argument, mount_error
+from ._object_names import Names, qualified
 from ._scope import split_name
 from ._types import Checkpoint, Json, Remains, Rewound
 from ._workspaces import Workspaces, pinned_numbers, warn_of_problems
@@ -63,9 +64,8 @@ class History:
         o = await self._workspaces.get(workspace, user)
         namespace = o["metadata"]["namespace"]
         fork = await self.checkpoint_of(fork, namespace, "fork", user)
-        return await self._rewind(
-            o, {"fork": fork.workspace} | select_checkpoint(fork, fork.workspace, namespace, "fork")
-        )
+        name = Names.of(o["spec"]).to_object(fork.workspace)
+        return await self._rewind(o, {"fork": name} | select_checkpoint(fork, fork.workspace, namespace, "fork"))
 
     async def checkpoint_of(
         self, source: Checkpoint | str, namespace: str, argument: str, user: str | None
@@ -74,7 +74,7 @@ class History:
         if isinstance(source, Checkpoint):
             return source
         name, namespace = split_name(source, namespace, argument)
-        return await self.save(f"{namespace}/{name}", None, user)
+        return await self.save(qualified(namespace, name), None, user)
 
     async def _rewind(self, o: Json, target: Json) -> Rewound:
         rewind = _Request("rewind", {"fork": None, "digest": None, "cancel": None} | target)
@@ -196,7 +196,7 @@ class History:
         for snapshot in await self._api.list(SNAPSHOTS, o["metadata"]["namespace"], ""):
             source = snapshot["spec"].get("workspace", {})
             if source.get("name") == o["metadata"]["name"] and source.get("checkpoint", 0) < oldest:
-                names.append(snapshot["metadata"]["name"])
+                names.append(Names.of(o["spec"]).to_plain(snapshot["metadata"]["name"]))
         return tuple(names)
 
     async def _until_ended(self, o: Json, request: "_Request") -> Json:
@@ -321,7 +321,7 @@ def _pin_status(o: Json, pin: Json) -> Json:
 
 def _checkpoint(o: Json, fields: Json) -> Checkpoint:
     fields = fields | {"pinned": fields["number"] in pinned_numbers(o)}
-    return parse_checkpoint(fields, o["metadata"]["name"], o["metadata"]["namespace"])
+    return parse_checkpoint(fields, o["metadata"]["name"], o["metadata"]["namespace"], Names.of(o["spec"]))
 
 
 def _select(o: Json, checkpoint: Checkpoint | int, argument: str) -> Json:

@@ -13,6 +13,7 @@ from kubernetes.utils import parse_quantity
 
 from ._checkpoints import select_checkpoint
 from ._errors import check_types, invalid_argument
+from ._object_names import Names
 from ._types import Checkpoint, Json
 
 COMMIT = re.compile("[0-9a-fA-F]{40}")
@@ -230,7 +231,7 @@ class Workspace(_Sized):
 
     _member = "workspace"
     name: str = ""
-    """The name of the Workspace object, without variables. If a temporary one omits it, each sandbox gets its own."""
+    """Each user of a service has their own names. If a temporary one omits it, each sandbox gets a new workspace."""
     _: KW_ONLY
     git: str | None = None
     """A repository's URL. The arguments that Git has too are as there, but `ref` is resolved only once."""
@@ -345,9 +346,25 @@ def generated_names(mounts: Sequence[Mount], owner_uid: str, user: str | None) -
     return names
 
 
-def with_names(mounts: Sequence[Mount], owner_uid: str, user: str | None) -> list[Mount]:
-    names = generated_names(mounts, owner_uid, user)
-    return [replace(m, name=names[m.target]) if isinstance(m, Workspace) and not m.name else m for m in mounts]
+def with_names(mounts: Sequence[Mount], owner_uid: str, user: str | None, names: Names) -> list[Mount]:
+    """Returns the mounts as a MountBinding needs them: each workspace and snapshot has the name of its object."""
+    generated = generated_names(mounts, owner_uid, user)
+    named = [replace(m, name=generated[m.target]) if isinstance(m, Workspace) and not m.name else m for m in mounts]
+    return [with_object_names(mount, names) for mount in named]
+
+
+def with_object_names(mount: Mount, names: Names) -> Mount:
+    """Translates the names of a mount's workspaces and snapshots. Repeating it changes nothing."""
+    if isinstance(mount, SnapshotCopy):
+        return replace(mount, name=names.to_object(mount.name))
+    if not isinstance(mount, Workspace):
+        return mount
+    return replace(
+        mount,
+        name=mount.name and names.to_object(mount.name),
+        snapshot=mount.snapshot and names.to_object(mount.snapshot),
+        fork=mount.fork and replace(mount.fork, workspace=names.to_object(mount.fork.workspace)),
+    )
 
 
 def Root(

@@ -29,6 +29,7 @@ from ._errors import ApiError, GitError, NodeMountsError, check_types, invalid_a
 from ._export import Export
 from ._history import History
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
+from ._object_names import qualified
 from ._retained import Retained
 from ._scope import (
     OWNER_LABEL,
@@ -46,7 +47,7 @@ from ._snapshots import Snapshots
 from ._types import Checkpoint, Copy, Destination, Json, Loss, Progress, Snapshot
 from ._users import Users
 from ._workspaces import Workspaces, warn_of_problems
-from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
+from ._writes import Races, is_pending, naming_arguments, raise_unless_ready, suffixed_name
 
 # How long a failure that a retry may clear must last to be raised. A node retries a fetch after 2 and 6 seconds.
 FAILURE_GRACE_PERIOD = 10
@@ -67,9 +68,9 @@ class Operations:
         self, transport: Transport, policy: str, namespace: str, progress: Callable[[Progress], object], timeout: float
     ) -> None:
         self.api = Api(transport, time.monotonic() + timeout)
-        self.retained = Retained(self.api, namespace)
-        self.users = Users(self.api, namespace)
-        self.workspaces = Workspaces(self.api, namespace, progress)
+        self.retained = Retained(self.api, policy, namespace)
+        self.users = Users(self.api, policy, namespace)
+        self.workspaces = Workspaces(self.api, policy, namespace, progress)
         self.export = partial(Export, self.api, policy, namespace)
         self.history = History(self.api, self.workspaces)
         self.snapshots = Snapshots(self.api, policy, namespace, self.history)
@@ -93,7 +94,7 @@ class Operations:
         return await self._request(scope, mounts, may_have_bindings=False)
 
     async def _request(self, scope: Scope, mounts: Sequence[Mount], *, may_have_bindings: bool) -> Wait:
-        mounts = with_names(mounts, scope.owner["uid"], scope.user)
+        mounts = with_names(mounts, scope.owner["uid"], scope.user, scope.names)
         self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
         for mount in mounts:
             if isinstance(mount, Workspace):
@@ -126,7 +127,8 @@ class Operations:
                 losses |= binding.losses(targets)
                 warn_of_problems(binding.object)
         pinned = {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}
-        return targets, pinned, self._awaited, losses, scope
+        workspaces = {target: scope.names.to_plain(name) for target, name in self._awaited.items()}
+        return targets, pinned, workspaces, losses, scope
 
     async def _related_with_workspaces(
         self, scope: Scope, mounts: Sequence[Mount], own: Sequence[Binding]
@@ -234,7 +236,7 @@ class Operations:
         identity = [scope.owner["uid"], scope.user, sorted(entry["target"] for entry in spec["mounts"])]
         for number in itertools.count():
             digest = hashlib.sha256(json.dumps([identity, number]).encode()).hexdigest()[:16]
-            name = object_name(scope.owner["name"], digest)
+            name = suffixed_name(scope.owner["name"], digest)
             if name not in self._taken:
                 break
         self._taken.add(name)  # if it exists and the call does not continue it, the next attempt takes another
@@ -279,7 +281,7 @@ class Operations:
     ) -> Result:
         into = reference(into, self.namespace, "into")
         of = await self.history.checkpoint_of(of, into.namespace, "workspace", user)
-        target = target or await self.workspaces.last_target(f"{of.namespace}/{of.workspace}")
+        target = target or await self.workspaces.last_target(qualified(of.namespace, of.workspace), user)
         fork = Workspace(target, name, fork=of, **options)
         check_mounts([fork])
         name = name or await self._name_for(fork, await self._scope(into, user, "into"))
@@ -289,7 +291,8 @@ class Operations:
         """Continues the fork of an equal call only until it is unmounted, so that the next attempt starts afresh."""
         prefix = generated_names([fork], scope.owner["uid"], scope.user)[fork.target]
         for binding in await self._bindings(scope):
-            if (requested := binding.workspaces([fork.target]).get(fork.target, "")).startswith(prefix):
+            requested = scope.names.to_plain(binding.workspaces([fork.target]).get(fork.target, ""))
+            if requested.startswith(prefix):
                 return requested
         return f"{prefix}-{secrets.token_hex(4)}"
 
@@ -299,7 +302,8 @@ class Operations:
         scope = await self._scope(of, user, "of")
         for binding in await self._bindings_with(scope, [target], is_same_user):
             if workspace := binding.workspaces([target]).get(target):
-                return await self.snapshots.take(f"{scope.namespace}/{workspace}", None, None, name, ttl, user)
+                source = qualified(scope.namespace, scope.names.to_plain(workspace))
+                return await self.snapshots.take(source, None, None, name, ttl, user)
         await self.api.check_store(scope.namespace)
         raise mount_error("WorkspaceRequired", "no call for this user has mounted a workspace there", target)
 
@@ -422,7 +426,7 @@ class Operations:
 
     async def _discard(self, scope: Scope, ids: Sequence[str]) -> None:
         """Creates a MountBinding that discards copies, waits until they are gone, and deletes it."""
-        name = object_name(scope.owner["name"], secrets.token_hex(8))
+        name = suffixed_name(scope.owner["name"], secrets.token_hex(8))
         spec = scope.access | {"pods": scope.pods, "discard": list(ids)}
         try:
             with naming_arguments():

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from ._api import RETAINED, WORKSPACES, Api, Resource, unless_not_found
 from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
+from ._object_names import Names
 from ._types import Json, RetainedData
 from ._writes import Races
 
@@ -90,20 +91,22 @@ async def request_purge(api: Api, retained: Json) -> None:
 class Retained:
     """The part of one call that concerns retained data."""
 
-    def __init__(self, api: Api, namespace: str) -> None:
+    def __init__(self, api: Api, policy: str, namespace: str) -> None:
         self._api = api
+        self._policy = policy
         self._namespace = namespace
 
     async def find(self, namespace: str | None, user: str | None) -> list[RetainedData]:
         fields = {"data.owner.user": user} if user else {}
         objects = await self._api.select(RETAINED, namespace or self._namespace, fields)
-        return [_describe(o) for o in objects if user is None or is_of(o["data"]["owner"], user)]
+        visible = [o for o in objects if not is_of_other_service(o["data"]["owner"], self._policy)]
+        return [_describe(o) for o in visible if user is None or Names.of(o["data"]["owner"]).user == user]
 
     async def purge(self, data: RetainedData) -> None:
         if not isinstance(data, RetainedData):
             remedy = "Pass one of the results of retained()."
             raise invalid_argument("data", f"{type(data).__name__} is no RetainedData", remedy=remedy)
-        for o in await self._api.select(RETAINED, data.namespace, {"data.name": data.name}):
+        for o in await self._api.select(RETAINED, data.namespace, {"data.name": data.object_name}):
             if o["data"]["storeID"] == data.id:
                 await refuse_while_forked(self._api, data.namespace, data.name, o["data"].get("forks", ()))
                 await request_purge(self._api, o)
@@ -114,20 +117,27 @@ class Retained:
         raise api_error("NotFound", f"the data of {data.name} is not retained any more", remedy)
 
 
-def is_of(owner: Json, user: str) -> bool:
-    """`owner` is also a spec. A service's user and an author of the same name are different owners."""
-    return owner.get("user") == user and not owner.get("author")
+def is_of_other_service(owner: Json, policy: str) -> bool:
+    """`owner` is a spec, or the owner of retained data."""
+    return not owner.get("author") and owner["policy"] != policy
+
+
+def check_owner(o: Json, names: Names, kind: str) -> None:
+    """Raises PolicyDenied if a call names a user who does not own `o`. Admission lets a service act for every user."""
+    if names.user is not None and Names.of(o["spec"]) != names:
+        raise mount_error("PolicyDenied", f"the {kind} {o['metadata']['name']!r} belongs to another user")
 
 
 def _describe(o: Json) -> RetainedData:
     data = o["data"]
     return RetainedData(
         kind=data["kind"],
-        name=data["name"],
+        name=Names.of(data["owner"]).to_plain(data["name"]),
         namespace=o["metadata"]["namespace"],
         user=data["owner"].get("user"),
         base=data.get("base"),
         size_bytes=data.get("bytes", 0),
         purge_at=datetime.fromisoformat(data["purgeAt"]) if "purgeAt" in data else None,
         id=data["storeID"],
+        object_name=data["name"],
     )

@@ -8,6 +8,7 @@ from kubernetes import config
 
 from ._api import BINDINGS, CLAIMS, SANDBOXES, Api, owner_reference
 from ._errors import ApiError, api_error, invalid_argument
+from ._object_names import Names, ObjectName
 from ._types import Claim, Destination, Json, Pod
 
 # The UID of the Pod or the claim, on the MountBindings that this package, the CLI or the Go client made for it.
@@ -36,6 +37,10 @@ class Scope:
         name: str | None = self.access.get("author", {}).get("name", self.access.get("user"))
         return name
 
+    @property
+    def names(self) -> Names:
+        return Names.of(self.access)
+
 
 def is_same_user(spec: Json, access: Json) -> bool:
     return is_same_author(spec, access) and spec.get("user") == access.get("user")
@@ -60,8 +65,8 @@ def split_name(name: str, namespace: str, argument: str) -> tuple[str, str]:
     """Returns the name and the namespace in "NAME" or "NAMESPACE/NAME"."""
     if not isinstance(name, str) or not re.fullmatch("([^/]+/)?[^/]+", name):
         raise invalid_argument(argument, f'{name!r} is neither "NAME" nor "NAMESPACE/NAME"')
-    prefix, _, name = name.rpartition("/")
-    return name, prefix or namespace
+    prefix, _, rest = name.rpartition("/")
+    return ObjectName(rest) if isinstance(name, ObjectName) else rest, prefix or namespace
 
 
 def reference(destination: Destination, namespace: str, argument: str) -> Pod | Claim:

@@ -9,10 +9,11 @@ from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
 from ._checkpoints import select_checkpoint
 from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, timeout_error
 from ._history import History
-from ._retained import Deletion, until_deleted
+from ._object_names import Names, ObjectName, plain_text, qualified
+from ._retained import Deletion, check_owner, until_deleted
 from ._scope import find_access, is_same_user, split_name
 from ._types import Checkpoint, Json, Snapshot
-from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
+from ._writes import Races, is_pending, naming_arguments, raise_unless_ready, suffixed_name
 
 
 class Snapshots:
@@ -35,7 +36,8 @@ class Snapshots:
         user: str | None,
     ) -> Snapshot:
         workspace, namespace = split_name(workspace, self._namespace, "workspace")
-        source: Json = {"name": workspace}
+        names = Names(self._policy, user)
+        source: Json = {"name": names.to_object(workspace)}
         if checkpoint is not None and recovered is not None:
             raise invalid_argument(None, "recovered changes have no checkpoints", remedy="Pass only one of the two.")
         if checkpoint is not None:
@@ -49,12 +51,13 @@ class Snapshots:
             spec["ttlSeconds"] = math.ceil(ttl.total_seconds())
         if checkpoint is None and recovered is None:  # the controller takes the newest checkpoint
             try:
-                await self._history.save(f"{namespace}/{workspace}", None, user)
+                await self._history.save(qualified(namespace, workspace), None, user)
             except NodeMountsError as error:
                 if error.reason in ("PolicyDenied", "Forbidden"):
                     error.remedy = "Only its owner can save a workspace. If it is shared with you, pass checkpoint=."
                 raise
-        metadata = {"namespace": namespace, "name": name or object_name(workspace, secrets.token_hex(5))}
+        generated = suffixed_name(plain_text(workspace), secrets.token_hex(5))
+        metadata = {"namespace": namespace, "name": names.to_object(name or generated)}
         while True:
             with self._races.suppressed(), naming_arguments():
                 o = await self._find_equal(metadata, spec)
@@ -84,7 +87,8 @@ class Snapshots:
         return o
 
     async def _until_stored(self, o: Json) -> Snapshot:
-        name = o["metadata"]["name"]
+        object_name = ObjectName(o["metadata"]["name"])
+        name = Names.of(o["spec"]).to_plain(object_name)
         o = await self._api.watch(SNAPSHOTS, o, lambda o: not is_pending(_ready(o)))
         if _has_failed(o):
             await self._api.delete(SNAPSHOTS, o)  # it has no content
@@ -93,10 +97,13 @@ class Snapshots:
         except WaitTimeoutError as error:
             error.remedy += f" The snapshot continues, with name={name!r}."
             raise
-        return Snapshot(name, o["metadata"]["namespace"], o["status"].get("totalBytes", 0))
+        return Snapshot(name, o["metadata"]["namespace"], o["status"].get("totalBytes", 0), object_name)
 
-    async def delete(self, snapshot: Snapshot | str, *, retain: bool) -> None:
-        if o := await self._find(*_snapshot_name(snapshot, self._namespace)):
+    async def delete(self, snapshot: Snapshot | str, user: str | None, *, retain: bool) -> None:
+        names = Names(self._policy, user)
+        name, namespace = _snapshot_name(snapshot, self._namespace)
+        if o := await self._find(names.to_object(name), namespace):
+            check_owner(o, names, "snapshot")
             deletion = Deletion(self._api, SNAPSHOTS, o)
             await (deletion.retaining() if retain else deletion.purging())
             await self._until_deleted(o)
@@ -114,7 +121,7 @@ class Snapshots:
 def _snapshot_name(snapshot: Snapshot | str, namespace: str) -> tuple[str, str]:
     """Returns the name and the namespace of a snapshot. `namespace` is the default."""
     if isinstance(snapshot, Snapshot):
-        return snapshot.name, snapshot.namespace
+        return snapshot.object_name, snapshot.namespace
     return split_name(snapshot, namespace, "snapshot")
 
 

@@ -43,6 +43,8 @@ class Client:
     name. Timeouts are in seconds. `user` is the user that a service with the verb `delegate` acts for; ordinary users
     omit it. Every call may be repeated, and undoes nothing if it fails or is interrupted. `progress` gets what a
     call waits for in a workspace; by default, the logger node_mounts does, at the level INFO.
+
+    Each `user` has their own names for workspaces and snapshots, so pass it to every call about one. See ObjectName.
     """
 
     def __init__(
@@ -118,21 +120,26 @@ class Client:
         """
         return Mounted(*run_blocking(self._call(timeout).fork(workspace, into, name, target, user, options)), self)
 
-    def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
+    def delete_snapshot(
+        self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
+    ) -> None:
         """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its copies are not affected.
 
         Its content is purged at once. With `retain`, it is retained for some days, as after kubectl delete.
         """
-        run_blocking(self._call(timeout).snapshots.delete(snapshot, retain=retain))
+        run_blocking(self._call(timeout).snapshots.delete(snapshot, user, retain=retain))
 
     def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
     ) -> list[WorkspaceStatus]:
-        """Lists the workspaces of a service's `user`, or of an `author`, with one request. Without either, all."""
+        """Lists the workspaces of a service's `user`, or of an `author`, with one request.
+
+        Without either, it lists all but those of the services under other policies.
+        """
         return run_blocking(self._call(timeout).workspaces.find(namespace, user, author))
 
     def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
-        """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
+        """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME"."""
         return run_blocking(self._call(timeout).workspaces.status(workspace, user))
 
     def save_workspace(

@@ -4,6 +4,8 @@ from datetime import datetime, timedelta
 from os import PathLike
 from typing import Any, Protocol
 
+from ._object_names import ObjectName
+
 Json = dict[str, Any]
 
 
@@ -48,6 +50,8 @@ class Snapshot:
     name: str
     namespace: str
     size_bytes: int
+    object_name: ObjectName
+    """Its name for kubectl, for a MountPolicy's snapshotNames, and in calls for other users."""
 
 
 @dataclass(frozen=True)
@@ -249,6 +253,8 @@ class RetainedData:
     purge_at: datetime | None
     """None if the files stay until they are purged on request."""
     id: str
+    object_name: str
+    """The name that kubectl showed for the deleted object."""
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,8 @@ from contextlib import contextmanager
 
 from ._api import BINDINGS, RETAINED, SNAPSHOTS, WORKSPACES, Api, Resource, ready_condition
 from ._errors import ApiError, invalid_argument, timeout_error
-from ._retained import Deletion, is_of, request_purge, until_deleted
+from ._object_names import Names
+from ._retained import Deletion, request_purge, until_deleted
 from ._types import Json
 
 # How long a user must own nothing before their deletion ends. The controllers need a moment to show the data of an
@@ -17,8 +18,9 @@ SETTLE_TIME = 2
 class Users:
     """The part of one call that concerns all objects of a user."""
 
-    def __init__(self, api: Api, namespace: str) -> None:
+    def __init__(self, api: Api, policy: str, namespace: str) -> None:
         self._api = api
+        self._policy = policy
         self._namespace = namespace
 
     async def delete(self, user: str, namespace: str | None) -> None:
@@ -26,7 +28,7 @@ class Users:
             raise invalid_argument("user", "the user must be a name that is not empty")
         was_empty = False
         while True:
-            owned = await _find(self._api, namespace or self._namespace, user)
+            owned = await _find(self._api, namespace or self._namespace, self._policy, user)
             if not owned and was_empty:
                 return
             was_empty = not owned
@@ -42,16 +44,17 @@ class Users:
                 raise timeout_error("InProgress", f"the deletion of {user!r} is not confirmed yet")
 
 
-async def _find(api: Api, namespace: str, user: str) -> list[tuple[Resource, Json]]:
+async def _find(api: Api, namespace: str, policy: str, user: str) -> list[tuple[Resource, Json]]:
     """Returns the objects in the order of their deletion: bindings keep their workspaces, and forks their parents."""
+    owner = Names(policy, user)
     owned = []
     for resource in (BINDINGS, WORKSPACES, SNAPSHOTS):
         fields = {"spec.user": user} if resource == WORKSPACES else {}
-        objects = [o for o in await api.select(resource, namespace, fields) if is_of(o["spec"], user)]
+        objects = [o for o in await api.select(resource, namespace, fields) if Names.of(o["spec"]) == owner]
         objects.sort(key=lambda o: "fork" not in o["spec"])
         owned += [(resource, o) for o in objects]
     for o in await api.select(RETAINED, namespace, {"data.owner.user": user}):
-        if is_of(o["data"]["owner"], user) and o["data"]["reason"] != "OtherCluster":
+        if Names.of(o["data"]["owner"]) == owner and o["data"]["reason"] != "OtherCluster":
             owned.append((RETAINED, o))
     return owned
 

@@ -13,7 +13,8 @@ from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, un
 from ._bindings import needs_existing_workspace
 from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, timeout_error
 from ._mounts import Workspace
-from ._retained import Deletion, refuse_while_forked, until_deleted
+from ._object_names import Names, plain_text
+from ._retained import Deletion, check_owner, is_of_other_service, refuse_while_forked, until_deleted
 from ._scope import split_name, who_am_i
 from ._types import Json, Progress, WorkspaceStatus
 from ._writes import naming_arguments
@@ -31,7 +32,8 @@ def log_progress(progress: Progress) -> None:
 class Workspaces:
     """The part of one call that concerns workspaces."""
 
-    def __init__(self, api: Api, namespace: str, progress: Callable[[Progress], object]) -> None:
+    def __init__(self, api: Api, policy: str, namespace: str, progress: Callable[[Progress], object]) -> None:
+        self._policy = policy
         self._api = api
         self._namespace = namespace
         self._progress = progress
@@ -49,8 +51,8 @@ class Workspaces:
             return any(data["kind"] == "Workspace" and data["name"] == name for data in retained)
         return False
 
-    async def last_target(self, workspace: str) -> str:
-        if target := (await self.get(workspace))["status"].get("target"):
+    async def last_target(self, workspace: str, user: str | None) -> str:
+        if target := (await self.get(workspace, user))["status"].get("target"):
             return str(target)
         raise invalid_argument("target", "the workspace has no last target", remedy="Pass target=.")
 
@@ -102,7 +104,7 @@ class Workspaces:
         """Passes a change of the progress to the caller. `state` has its reason and message, and `counts` its bytes."""
         written = counts.get("writtenBytes", 0)
         total = counts.get("totalBytes", 0)
-        progress = Progress(name, state["reason"], state.get("message", ""), written, total)
+        progress = Progress(plain_text(name), state["reason"], plain_text(state.get("message", "")), written, total)
         if progress != self._reported.get(name):
             self._reported[name] = progress
             self._progress(progress)
@@ -128,7 +130,8 @@ class Workspaces:
     async def find(self, namespace: str | None, user: str | None, author: str | None) -> list[WorkspaceStatus]:
         fields = _owner_fields(user, author)
         selected = await self._api.select(WORKSPACES, namespace or self._namespace, fields)
-        return [_status(o) for o in selected if fields.items() <= _owner_fields_of(o["spec"]).items()]
+        visible = [o for o in selected if not is_of_other_service(o["spec"], self._policy)]
+        return [_status(o) for o in visible if fields.items() <= _owner_fields_of(o["spec"]).items()]
 
     async def status(self, workspace: str, user: str | None) -> WorkspaceStatus:
         return _status(await self.get(workspace, user))
@@ -194,9 +197,9 @@ class Workspaces:
 
     async def _find(self, name: str, namespace: str, user: str | None = None) -> Json | None:
         with unless_not_found():
-            o = await self._api.get(WORKSPACES, namespace, name)
-            if user is not None and o["spec"].get("user") != user:  # admission lets a delegate act for every user
-                raise mount_error("PolicyDenied", f"the workspace {name!r} belongs to another user")
+            names = Names(self._policy, user)
+            o = await self._api.get(WORKSPACES, namespace, names.to_object(name))
+            check_owner(o, names, "workspace")
             return o
         return None
 
@@ -236,8 +239,10 @@ def _owner_fields_of(spec: Json) -> dict[str, str]:
 def _status(o: Json) -> WorkspaceStatus:
     spec, status = o["spec"], o["status"]
     default_ttl = _TEMPORARY_IDLE_TTL if is_temporary(spec) else None
+    names = Names.of(spec)
+    parent = status.get("parent", {}).get("name")
     return WorkspaceStatus(
-        name=o["metadata"]["name"],
+        name=names.to_plain(o["metadata"]["name"]),
         namespace=o["metadata"]["namespace"],
         user=spec["author"]["name"] if "author" in spec else spec.get("user"),
         base=status.get("base", {}).get("summary"),
@@ -253,8 +258,8 @@ def _status(o: Json) -> WorkspaceStatus:
         damage=find_condition(o, "Damaged", "True").get("message"),
         recovered=tuple(changes["writer"] for changes in status.get("recovered", [])),
         temporary=is_temporary(spec),
-        parent=status.get("parent", {}).get("name"),
-        forks=tuple(status.get("forks", ())),
+        parent=parent and names.to_plain(parent),
+        forks=tuple(map(names.to_plain, status.get("forks", ()))),
         pinned=pinned_numbers(o),
         history_budget_bytes=status.get("historyBytes", 0),
         dropped_checkpoints=status.get("droppedCheckpoints", {}).get("count", 0),

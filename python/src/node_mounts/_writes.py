@@ -65,7 +65,7 @@ def naming_arguments(mounts: Sequence[Mount] = (), targets: Sequence[str] = ()) 
         raise invalid_argument(argument, f"{argument or field}: {error.causes[0]['message']}", target) from None
 
 
-def object_name(prefix: str, suffix: str) -> str:
+def suffixed_name(prefix: str, suffix: str) -> str:
     # Not generateName: a request that is repeated after a lost response must not create a second object.
     return f"{prefix[:40].replace('.', '-')}-{suffix}"
 

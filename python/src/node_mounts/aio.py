@@ -93,8 +93,10 @@ class AsyncClient:
         call = self._call
         return Mounting(self._mounted(lambda: call(timeout).fork(workspace, into, name, target, user, options)))
 
-    async def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
-        await self._call(timeout).snapshots.delete(snapshot, retain=retain)
+    async def delete_snapshot(
+        self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
+    ) -> None:
+        await self._call(timeout).snapshots.delete(snapshot, user, retain=retain)
 
     async def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120

@@ -17,7 +17,8 @@ from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
 from .._api import BINDINGS, CLAIMS, unless_not_found
 from .._bindings import Binding
 from .._errors import ApiError, NodeMountsError, invalid_argument, mount_error
-from .._mounts import ROOT_TARGET, Mount, check_mounts, generated_names
+from .._mounts import ROOT_TARGET, Mount, check_mounts, generated_names, with_object_names
+from .._object_names import Names, object_name
 from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
 from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, digest
@@ -79,7 +80,8 @@ class Claims:
         """Completes the arguments of create_sandbox with those of the client."""
         by_target = {mount.target: mount for mount in (*self._mounts, *_checked(mounts))}
         user = self._user if user is None else user
-        return Request(warmpool, namespace or self.namespace, user, [*by_target.values()], workdir, timeout, options)
+        mounts = [with_object_names(mount, Names(self._policy, user)) for mount in by_target.values()]
+        return Request(warmpool, namespace or self.namespace, user, mounts, workdir, timeout, options)
 
     async def create(self, request: Request) -> Any:
         """Returns a sandbox that has the mounts."""
@@ -185,7 +187,7 @@ class Claims:
             claims = await api.list(CLAIMS, request.namespace, f"{CALL_LABEL}={call_id}")
             for claim in claims:
                 if names := generated_names(request.mounts, claim["metadata"]["uid"], request.user):
-                    generated += names.values()
+                    generated += [object_name(self._policy, request.user, name) for name in names.values()]
                     for binding in await bindings_of(api, claim):  # its templates could still create them
                         await api.delete(BINDINGS, binding.object)
                 await api.delete(CLAIMS, claim)

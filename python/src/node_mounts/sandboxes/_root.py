@@ -4,9 +4,10 @@ import time
 import warnings
 from collections.abc import Awaitable, Callable, Sequence
 
-from .._api import CLAIMS, SANDBOXES, WORKSPACES, Api, unless_not_found
+from .._api import CLAIMS, SANDBOXES, Api, unless_not_found
 from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, invalid_argument, mount_error
 from .._mounts import ROOT_TARGET, Mount
+from .._object_names import qualified
 from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
 from ._request import CALL_LABEL, FIRST_UID_LABEL, WORKDIR_LABEL, digest
@@ -125,8 +126,7 @@ class RootRewind:
         """Only a pending rewind protects its target, and here the final save comes first. Raises CheckpointNotFound."""
         kept = await self._session.checkpoints(ROOT_TARGET, self._remaining())
         target = find_checkpoint(kept, checkpoint, workspace)
-        namespace, _, name = workspace.partition("/")
-        spec = (await self._call().api.get(WORKSPACES, namespace, name))["spec"]
+        spec = (await self._call().workspaces.get(workspace, self._session.user))["spec"]
         newer = sum(other.number > target.number for other in kept)
         # The target, those after it, the final save, and a periodic one that may come before that.
         needed = newer + 3
@@ -138,7 +138,7 @@ class RootRewind:
         """The controller refuses an unrelated fork too, but by then the sandbox's processes would have ended."""
         workspaces = self._call().workspaces
         own = await workspaces.status(workspace, self._session.user)
-        other = await workspaces.status(f"{fork.namespace}/{fork.workspace}", self._session.user)
+        other = await workspaces.status(qualified(fork.namespace, fork.workspace), self._session.user)
         if other.parent != (own.parent or own.name):
             raise invalid_argument("winner", f"{other.name} is not a fork of {own.name}", ROOT_TARGET)
 

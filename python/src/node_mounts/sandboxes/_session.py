@@ -10,6 +10,7 @@ from .._bindings import Binding, Entries
 from .._errors import api_error, invalid_argument, mount_error
 from .._export import Export
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
+from .._object_names import Names, qualified
 from .._operations import Operations, Wait
 from .._scope import claim_scope, find_access, find_pod, get_claim, is_same_user, list_bindings, list_related_bindings
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
@@ -69,6 +70,7 @@ class Session:
         self.labels: dict[str, str] = metadata.get("labels", {})
         self.first_uid: str = self.labels.get(FIRST_UID_LABEL, metadata["uid"])
         self.user = user
+        self.names = Names(call(0).policy, user)
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
         # The targets without which no command runs. Another client's unmount does not remove one.
@@ -150,12 +152,12 @@ class Session:
 
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
         check_mounts(mounts)
-        mounts = with_names(mounts, self.first_uid, self.user)
+        mounts = with_names(mounts, self.first_uid, self.user, self.names)
         await self._add(mounts, partial(self._call(timeout).mount, self.claim, mounts, self.user))
 
     async def request_first_mounts(self, mounts: Sequence[Mount], timeout: float) -> Callable[[], Awaitable[None]]:
         """Requests the mounts of a claim that the caller has just created. The result waits for them."""
-        mounts = with_names(mounts, self.first_uid, self.user)
+        mounts = with_names(mounts, self.first_uid, self.user, self.names)
         wait = await self._call(timeout).request_in_new(self._object, mounts, self.user)
         return partial(self._add, mounts, wait)
 
@@ -205,7 +207,7 @@ class Session:
             self._unsaved |= {status["name"]: status for status in binding.workspace_statuses if "writer" in status}
         # The MountBindings of a claim that has expired are gone, although its Pod may still be saving.
         pod = self._object.get("status", {}).get("sandbox", {}).get("name")
-        for name in set(self.workspaces().values()) - self._unsaved.keys():
+        for name in set(map(self.names.to_object, self.workspaces().values())) - self._unsaved.keys():
             with unless_not_found():
                 status = (await api.get(WORKSPACES, self.claim.namespace, name))["status"]
                 if "writer" in status and status.get("podName") == pod:
@@ -227,8 +229,9 @@ class Session:
         self._temporary = {}
 
     def workspaces(self) -> dict[str, str]:
-        """Returns the names by target."""
-        return {target: entry["workspace"]["name"] for target, entry in self.entries.items() if "workspace" in entry}
+        """Returns the plain names by target."""
+        sources = {target: entry["workspace"] for target, entry in self.entries.items() if "workspace" in entry}
+        return {target: self.names.to_plain(source["name"]) for target, source in sources.items()}
 
     def target_of(self, target: str | None, checkpoint: Checkpoint | int | None = None) -> str:
         """Returns the target that a call means: the one that it names, that of its checkpoint, or the workdir."""
@@ -243,7 +246,7 @@ class Session:
     def workspace_at(self, target: str) -> str:
         """Returns "NAMESPACE/NAME"."""
         if name := self.workspaces().get(target):
-            return f"{self.claim.namespace}/{name}"
+            return qualified(self.claim.namespace, name)
         raise mount_error(
             "WorkspaceRequired", "a plain copy is not stored, so it has no checkpoints, diff or fork", target
         )

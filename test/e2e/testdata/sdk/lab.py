@@ -7,7 +7,7 @@ import subprocess
 import time
 
 from k8s_agent_sandbox import SandboxdInClusterConnectionConfig
-from node_mounts import Secret, Workspace
+from node_mounts import Secret, Workspace, object_name
 
 NAMESPACE = "datalayer-runtimes"
 POOL = os.environ["POOL"]
@@ -49,12 +49,16 @@ class User:
     def __init__(self):
         self.name = f"user-{secrets.token_hex(4)}"
         self.key = f"{os.environ['USER_KEY']}-{self.name}"
-        self.app = Workspace("app", f"{self.name}-app", size="64Mi")
+        self.app = Workspace("app", "app", size="64Mi")
         self.call = {"user": self.name, "mounts": [KEYS, self.app]}
         self.set_keys(API_KEY=self.key)
 
     def workspaces(self):
-        return {o["metadata"]["name"] for o in get("workspaces")["items"] if o["spec"].get("user") == self.name}
+        owned = [o for o in get("workspaces")["items"] if o["spec"].get("user") == self.name]
+        return {o["metadata"]["name"].removeprefix(self.object_name("")) for o in owned}
+
+    def object_name(self, name):
+        return object_name(OPTIONS["policy"], self.name, name)
 
     def set_keys(self, **keys):
         metadata = {"name": f"{self.name}-keys", "labels": {"mounts.datalayer.io/mountable": "true"}}

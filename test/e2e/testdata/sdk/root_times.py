@@ -46,7 +46,7 @@ def time_work(name, command, own, with_root):
 
 
 copy = Root(image=image("testbed"), size="1Gi")
-workspace = root_of(ada, "testbed", "1Gi")
+workspace = root_of("testbed", "1Gi")
 with cold_pool("cold", own_template("testbed")) as cold:
     calls = {
         "Cold": lambda: plain.create_sandbox(cold, NAMESPACE, 600),

@@ -21,8 +21,8 @@ def image(name):
     return f"{REGISTRY}/{name}:v1"
 
 
-def root_of(user, name="tiny", size="64Mi", **options):
-    return Root(f"{user.name}-{name}", image=image(name), size=size, **options)
+def root_of(name="tiny", size="64Mi", **options):
+    return Root(name, image=image(name), size=size, **options)
 
 
 def create(sandboxes, user, *mounts, pool=POOL, **options):

@@ -117,7 +117,7 @@ def test_an_old_sandbox_does_not_reach_a_later_claim_of_its_name(sandboxes, ada)
     old = SandboxClient(**OPTIONS).create_sandbox(POOL, claim_name="session", **ada.call)
     output(old, "touch work")
     sandboxes.delete_sandbox("session")
-    assert "writer" not in get("workspace", ada.app.name)["status"]
+    assert "writer" not in get("workspace", ada.object_name(ada.app.name))["status"]
     new = sandboxes.create_sandbox(POOL, claim_name="session", **User().call)
     for call in (lambda: old.commands.run("true"), lambda: old.mount(ada.app), old.fork):
         with pytest.raises(NodeMountsError, match="NotFound"):

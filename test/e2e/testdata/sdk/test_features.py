@@ -95,7 +95,7 @@ def test_the_clients_mounts_are_saved_at_the_end_and_continue(ada):
         assert claims()[0]["spec"]["lifecycle"]["shutdownPolicy"] == "Delete"
         output(first, "echo last >word")
         first.terminate()
-        assert "writer" not in get("workspace", ada.app.name)["status"]
+        assert "writer" not in get("workspace", ada.object_name(ada.app.name))["status"]
         mounts = Client(policy="coding-agent", namespace=NAMESPACE)
         assert mounts.read("word", workspace=ada.app.name, user=ada.name) == b"last\n"
 

@@ -49,7 +49,7 @@ def test_a_fork_has_all_that_a_workspace_has(sandboxes, mounts, ada):
     name = fork.workspaces["app"]
     assert mounts.read("three", workspace=name, user=ada.name) == b"unsaved\n"
     with pytest.raises(CheckpointPinnedError, match=name):
-        mounts.delete_workspace(ada.app.name)
+        mounts.delete_workspace(ada.app.name, user=ada.name)
 
     with SandboxClient(**OPTIONS) as other_process:
         second = other_process.get_sandbox(fork.claim_name).fork()
@@ -107,7 +107,7 @@ def test_a_fork_that_fails_or_is_canceled_leaves_nothing(sandboxes, mounts, ada)
     with pytest.raises(NodeMountsError, match="SecretRefused"):
         sandbox.fork(count=2)
     assert (len(claims()), len(sandboxes.list_active_sandboxes()), ada.workspaces()) == (1, 1, {ada.app.name})
-    until(lambda: not mounts.workspace(ada.app.name).forks)
+    until(lambda: not mounts.workspace(ada.app.name, user=ada.name).forks)
 
 
 def test_a_temporary_workspace_ends_only_with_its_last_sandbox(sandboxes, mounts, ada):
@@ -125,13 +125,13 @@ def test_a_temporary_workspace_ends_only_with_its_last_sandbox(sandboxes, mounts
         holder.terminate()
     last = waiting.result()
     assert output(last, "ls") == "work"
-    assert "deletionTimestamp" not in get("workspace", app.name)["metadata"]
+    assert "deletionTimestamp" not in get("workspace", ada.object_name(app.name))["metadata"]
 
     expire(last)
     later = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[app])
     output(later, "touch more")
     expire(later)
-    until(lambda: not claims() and not mounts.workspace(app.name).pod)
+    until(lambda: not claims() and not mounts.workspace(app.name, user=ada.name).pod)
     last.terminate()
     resumed = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[app])
     assert output(resumed, "echo *") == "more work"

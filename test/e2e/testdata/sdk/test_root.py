@@ -13,7 +13,7 @@ OWNERS = "stat -c '%u:%g %a' /etc/new /var/db /var/db/table /opt/bin/tool"
 
 
 def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
-    sandbox = create(sandboxes, ada, KEYS, ada.app, root_of(ada))
+    sandbox = create(sandboxes, ada, KEYS, ada.app, root_of())
     pod = sandbox.get_pod_name()
     assert output(sandbox, "echo $PWD $HOME $PATH $FLAVOR $API_KEY") == f"/srv/app /root /opt/bin:/bin tiny {ada.key}"
     assert output(sandbox, "echo $PWD $FLAVOR", cwd="/etc", env={"FLAVOR": "own"}) == "/etc own"
@@ -47,7 +47,7 @@ def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
 
 
 def test_a_root_is_resumed_forked_and_rewound(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(ada))
+    sandbox = create(sandboxes, ada, root_of())
     output(sandbox, "echo new >/etc/new; mkdir -m 700 /var/db; echo 1 >/var/db/table; chown -R db:db /var/db")
     output(sandbox, "mkdir -p /opt/bin; echo 'echo installed' >/opt/bin/tool; chmod 4755 /opt/bin/tool; rm /bin/vi")
     owners = output(sandbox, OWNERS)
@@ -67,14 +67,14 @@ def test_a_root_is_resumed_forked_and_rewound(sandboxes, ada):
     assert output(sandbox, "cat /var/db/table /etc/hostname") == f"1\n{pod}"
     sandbox.terminate()
 
-    sandbox = create(sandboxes, ada, Root(f"{ada.name}-tiny"))
+    sandbox = create(sandboxes, ada, Root("tiny"))
     assert output(sandbox, f"{OWNERS}; tool; test ! -e /bin/vi") == f"{owners}\ninstalled"
     assert output(sandbox, "cat /etc/hostname") == sandbox.get_pod_name()
 
 
 def test_a_rewind_continues_in_another_pod_if_processes_hold_the_root(ada):
     async def main():
-        async with AsyncSandboxClient(**OPTIONS, user=ada.name, mounts=[KEYS, ada.app, root_of(ada)]) as sandboxes:
+        async with AsyncSandboxClient(**OPTIONS, user=ada.name, mounts=[KEYS, ada.app, root_of()]) as sandboxes:
             sandbox = await sandboxes.create_sandbox(POOL)
             await sandbox.files.write("state", "good")
             good = await sandbox.checkpoint()

@@ -25,7 +25,7 @@ def restarts(pod):
 
 
 def test_a_root_without_programs_is_rewound(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(ada))
+    sandbox = create(sandboxes, ada, root_of())
     output(sandbox, "echo work >file")
     good = sandbox.checkpoint()
     start_daemon(sandbox)
@@ -35,7 +35,7 @@ def test_a_root_without_programs_is_rewound(sandboxes, ada):
 
 
 def test_a_rewind_does_not_move_if_that_would_lose_something(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(ada, keep_last=3), Empty("scratch", size="64Mi"))
+    sandbox = create(sandboxes, ada, root_of(keep_last=3), Empty("scratch", size="64Mi"))
     output(sandbox, "echo only copy >/mnt/datalayer/scratch/file; echo 1 >state")
     first = sandbox.checkpoint()
     output(sandbox, "echo 2 >state")
@@ -64,7 +64,7 @@ def test_a_rewind_does_not_move_away_from_a_volume_of_the_pod(sandboxes, ada):
     template["spec"]["volumes"].append({"name": "results", "emptyDir": {}})
     template["spec"]["containers"][0]["volumeMounts"].append({"name": "results", "mountPath": "/results"})
     with cold_pool("results", template) as pool:
-        sandbox = create(sandboxes, ada, root_of(ada), pool=pool)
+        sandbox = create(sandboxes, ada, root_of(), pool=pool)
         good = sandbox.checkpoint("nothing yet")
         start_daemon(sandbox)
         with pytest.raises(WorkspaceBusyError, match="its volume results"):
@@ -106,7 +106,7 @@ def start_move(threads, sandbox, checkpoint):
 
 
 def test_a_move_delays_commands_and_leaves_a_failed_mount_behind(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(ada))
+    sandbox = create(sandboxes, ada, root_of())
     good = sandbox.checkpoint("nothing yet")
     output(sandbox, "touch mistake")
     kubectl("annotate", "sandboxclaim", sandbox.claim_name, "example.org/ticket=7")
@@ -120,7 +120,7 @@ def test_a_move_delays_commands_and_leaves_a_failed_mount_behind(sandboxes, ada)
 
 
 def test_a_mount_that_fails_in_the_next_pod_does_not_hide_the_rewind(sandboxes, ada):
-    sandbox = create(sandboxes, ada, KEYS, root_of(ada))
+    sandbox = create(sandboxes, ada, KEYS, root_of())
     good = sandbox.checkpoint("nothing yet")
     output(sandbox, "touch mistake")
     with ThreadPoolExecutor() as threads:
@@ -132,7 +132,7 @@ def test_a_mount_that_fails_in_the_next_pod_does_not_hide_the_rewind(sandboxes, 
 
 
 def test_a_move_does_not_undo_a_termination(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(ada))
+    sandbox = create(sandboxes, ada, root_of())
     with ThreadPoolExecutor() as threads:
         rewind = start_move(threads, sandbox, sandbox.checkpoint("nothing yet"))
         sandbox.terminate()
@@ -142,7 +142,7 @@ def test_a_move_does_not_undo_a_termination(sandboxes, ada):
 
 def test_a_rewind_moves_although_the_pool_is_empty(sandboxes, ada):
     with cold_pool("empty", pod_template()) as pool:
-        sandbox = create(sandboxes, ada, root_of(ada), pool=pool)
+        sandbox = create(sandboxes, ada, root_of(), pool=pool)
         good = sandbox.checkpoint("nothing yet")
         output(sandbox, "touch mistake /run/old-pod")
         start_daemon(sandbox)
@@ -152,7 +152,7 @@ def test_a_rewind_moves_although_the_pool_is_empty(sandboxes, ada):
 
 
 def test_a_root_survives_a_restart_of_the_container_and_an_eviction(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(ada))
+    sandbox = create(sandboxes, ada, root_of())
     pod = sandbox.get_pod_name()
     output(sandbox, "echo work >file; rm /etc/hostname")
     with pytest.raises(RuntimeError):
@@ -165,7 +165,7 @@ def test_a_root_survives_a_restart_of_the_container_and_an_eviction(sandboxes, a
 
 
 def test_another_user_gets_a_copy_of_a_snapshot_with_the_images_owners(sandboxes, ada):
-    origin = create(sandboxes, ada, root_of(ada))
+    origin = create(sandboxes, ada, root_of())
     output(origin, "echo root >/etc/sudoers; chmod 440 /etc/sudoers")
     snapshot = Client(policy="coding-agent", namespace=origin.namespace).snapshot(origin, "rootfs", user=ada.name)
     template = pod_template()
@@ -182,13 +182,13 @@ def test_another_user_gets_a_copy_of_a_snapshot_with_the_images_owners(sandboxes
 
 def test_what_is_no_root_is_refused(sandboxes, ada):
     with pytest.raises(NodeMountsError, match="(?s)WorkdirUnusable.*/bin/sh"):
-        create(sandboxes, ada, Workspace("rootfs", f"{ada.name}-empty", size="64Mi"))
+        create(sandboxes, ada, Workspace("rootfs", "empty", size="64Mi"))
     template = pod_template()
     template["spec"]["containers"][0]["image"] = "docker.io/datalayer/node-mounts-sandbox:test"
     container = template["spec"]["containers"][0]
     container["command"] = ["/.node-mounts/volumes/programs/node-mounts-sandbox", *container.pop("args")[1:]]
     with cold_pool("plain", template) as pool, pytest.raises(NodeMountsError, match="RootUnusable.*the root image"):
-        create(sandboxes, ada, root_of(ada), pool=pool)
+        create(sandboxes, ada, root_of(), pool=pool)
     assert claims() == []
 
 
@@ -223,7 +223,7 @@ def test_a_pod_without_the_sdk_gets_its_root_and_a_token(ada):
     with applied(pod):
         kubectl("wait", "--for=condition=Ready", "--timeout=3m", f"pod/{name}")
         mounts = Client(policy="coding-agent", namespace=get("pod", name)["metadata"]["namespace"])
-        mounts.mount(name, root_of(ada), user=ada.name)
+        mounts.mount(name, root_of(), user=ada.name)
         until(lambda: "started in /srv/app" in kubectl("logs", name))
         kubectl("exec", name, "--", "test", "-s", "/var/run/secrets/kubernetes.io/serviceaccount/token")
         kubectl("delete", "pod", name, "--timeout=3m")  # so SIGTERM has reached the application

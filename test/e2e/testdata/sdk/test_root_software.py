@@ -55,7 +55,7 @@ def test_the_page_works_as_printed(ada, capsys):
 
 
 def test_installed_software_and_a_database_survive_a_move_a_rewind_and_a_fork(sandboxes, ada):
-    root = root_of(ada, "debian", "2Gi")
+    root = root_of("debian", "2Gi")
     sandbox = create(sandboxes, ada, root, PACKAGES)
     for command in INSTALL:
         output(sandbox, command, timeout=LONG)

@@ -1,0 +1,90 @@
+"""A name gives no ownership, and each user of a service has their own names."""
+
+import io
+import json
+import secrets
+from collections.abc import Callable
+
+import pytest
+from agent import save_files
+from cluster import NAMESPACE, REPOSITORY, Cluster, adas, until
+from kubernetes import config
+
+from node_mounts import (
+    Client,
+    MountError,
+    ObjectName,
+    PolicyDeniedError,
+    SnapshotCopy,
+    SnapshotNotFoundError,
+    Workspace,
+    object_name,
+)
+
+
+@pytest.fixture
+def rival(served: Cluster) -> Client:
+    """A second service. Its policy shares the snapshot "base", and its account may change every object."""
+    name = "rival-" + secrets.token_hex(4)
+    policies = "/apis/mounts.datalayer.io/v1alpha1/mountpolicies"
+    policy = served.call("GET", f"{policies}/assistants")
+    policy["spec"]["allow"] = [{"empty": {}, "copyOnWrite": {"maxSize": "1Gi", "snapshotNames": ["base"]}}]
+    served.create(policy | {"metadata": {"name": name}})
+    until(lambda: served.call("GET", f"{policies}/{name}").get("status", {}).get("namespaces"))
+    return Client(policy=name, namespace=NAMESPACE, api_client=config.new_client_from_config(served.kubeconfig))
+
+
+def test_names_match_the_vectors_of_all_languages() -> None:
+    for vector in json.loads((REPOSITORY / "internal/contract/objectname/testdata/vectors.json").read_text()):
+        assert object_name(vector["policy"], vector["user"], vector["name"]) == vector["object"]
+
+
+def test_no_user_can_take_another_users_name(served: Cluster, mounts: Client, pod: str) -> None:
+    eves = str(object_name("assistants", "eve", "app"))  # a user can choose any string, but not its type
+    for target, (user, name) in enumerate([("mallory", eves), ("mallory", "app"), ("eve", "app")]):
+        mounted = mounts.mount(pod, Workspace(str(target), name, size="16Mi"), user=user)
+        assert mounted.workspaces == {str(target): name}
+    for user in ("mallory", "eve"):
+        save_files(served, object_name("assistants", user, "app"), owner=user)
+        assert mounts.snapshot_workspace("app", name="best", user=user).name == "best"
+        assert mounts.read("owner", snapshot="best", user=user) == user.encode()
+        mounts.fork("app", pod, name="attempt", target=user, user=user)
+    assert [(w.name, w.parent) for w in mounts.workspaces(user="eve")] == [("app", None), ("attempt", "app")]
+    with pytest.raises(MountError, match="the Workspace typo does not exist"):
+        mounts.checkpoints("typo", user="eve")
+
+
+def test_a_second_service_cannot_use_the_first_ones_workspaces(
+    served: Cluster, mounts: Client, rival: Client, pod: str
+) -> None:
+    name = adas("ws-" + secrets.token_hex(4))
+    with mounts.mount(pod, Workspace("work", name, size="16Mi"), user="ada"):
+        save_files(served, name, diary="private")
+        saved = mounts.save_workspace(name, user="ada")
+        snapshot = mounts.snapshot_workspace(name, user="ada")
+    attacks: list[Callable[[], object]] = [
+        lambda: rival.read("diary", workspace=name, user="ada"),
+        lambda: rival.diff(workspace=name, user="ada"),
+        lambda: rival.export(io.BytesIO(), snapshot=snapshot, user="ada"),
+        lambda: rival.snapshot_workspace(name, checkpoint=saved, user="ada"),
+        lambda: rival.mount(pod, Workspace("a", name), user="ada"),
+        lambda: rival.mount(pod, Workspace("b", "own", snapshot=snapshot.object_name), user="ada"),
+        lambda: rival.fork(name, pod, user="ada"),
+        lambda: rival.promote(name, saved, user="ada"),
+        lambda: rival.delete_workspace(name, user="ada"),
+        lambda: rival.delete_snapshot(snapshot, user="ada"),
+    ]
+    for attack in attacks:
+        with pytest.raises(PolicyDeniedError):
+            attack()
+    assert rival.workspaces(user="ada") == []
+    rival.delete_user("ada")
+    assert mounts.read("diary", snapshot=snapshot, user="ada") == b"private"
+
+
+def test_a_shared_snapshot_is_named_by_its_object(rival: Client, pod: str) -> None:
+    rival.mount(pod, Workspace("work", size="16Mi", temporary=True))
+    rival.snapshot(pod, "work", name="base")
+    with pytest.raises(SnapshotNotFoundError):
+        rival.mount(pod, SnapshotCopy("copy", "base"), user="ada")
+    rival.mount(pod, SnapshotCopy("copy", ObjectName("base")), user="ada")
