@@ -13,5 +13,5 @@ metadata:
 apiVersion: v1
 kind: Namespace
 metadata:
-  name: coding-agent              # the service, so that no sandbox can run with its account
+  name: coding-agent              # the service's account and private key, out of reach of sandboxes and Node Mounts
   labels: {pod-security.kubernetes.io/enforce: baseline}

@@ -21,9 +21,9 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: programs, mountPath: /opt/node-mounts}
-        - name: wait-for-mounts       # derives this Pod's token, and waits until its node can mount
+        - name: wait-for-mounts       # creates this Pod's token, and waits until its node can mount
           image: ghcr.io/datalayer/node-mounts:0.1.0   # the chart's image
-          command: [node-mounts-sandbox, runtime, init, --token-key-file=/token/key, --pod-uid=$(POD_UID)]
+          command: [node-mounts-sandbox, runtime, init, --public-key-file=/public/key, --pod-uid=$(POD_UID)]
           env: [{name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {cpu: 1, memory: 256Mi}}
@@ -31,7 +31,7 @@ spec:
           volumeMounts:
             - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer}
             - {name: programs, mountPath: /opt/node-mounts}
-            - {name: token-key, mountPath: /token}     # in no other container: it opens every sandbox
+            - {name: public-key, mountPath: /public}
       containers:
         - name: sandbox
           image: python:3.11          # yours; it needs /bin/sh
@@ -55,7 +55,7 @@ spec:
         - {name: node-mount-gateway, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: programs, emptyDir: {}}
         - {name: state, emptyDir: {}}
-        - {name: token-key, secret: {secretName: sandbox-token-key}}
+        - {name: public-key, configMap: {name: sandbox-public-key}}   # the service's; it encrypts the Pod's token
 ---
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxWarmPool

@@ -21,10 +21,10 @@ spec:
           resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {cpu: 1, memory: 256Mi}}
           volumeMounts:
             - {name: programs, mountPath: /opt/node-mounts}
-        - name: wait-for-mounts       # prepares the volume "state", derives this Pod's token, and waits until its node can mount
+        - name: wait-for-mounts       # prepares the volume "state", creates this Pod's token, and waits until its node can mount
           image: ghcr.io/datalayer/node-mounts:0.1.0   # the chart's image
           command: [node-mounts-sandbox, root, init, --]
-          args: [node-mounts-sandbox, runtime, init, --token-key-file=/token/key, --pod-uid=$(POD_UID)]
+          args: [node-mounts-sandbox, runtime, init, --public-key-file=/public/key, --pod-uid=$(POD_UID)]
           env: [{name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {cpu: 1, memory: 256Mi}}
@@ -32,7 +32,7 @@ spec:
             - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer, readOnly: true}
             - {name: programs, mountPath: /opt/node-mounts}
             - {name: state, mountPath: /state}
-            - {name: token-key, mountPath: /token}     # in no other container: it opens every sandbox
+            - {name: public-key, mountPath: /public}
       containers:
         - name: sandbox
           image: ghcr.io/datalayer/node-mounts-root:0.1.0   # symlinks into the mount "rootfs"
@@ -64,7 +64,7 @@ spec:
         - {name: programs, emptyDir: {}}
         - {name: state, emptyDir: {}}
         - {name: run, emptyDir: {}}
-        - {name: token-key, secret: {secretName: sandbox-token-key}}
+        - {name: public-key, configMap: {name: sandbox-public-key}}   # the service's; it encrypts the Pod's token
 ---
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxWarmPool

@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -38,7 +39,9 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 		return int(status)
 	}
 	if err != nil {
-		o.writeTerminationLog(err)
+		var message strings.Builder
+		cmdline.Print(&message, err, cmdline.Hint)
+		_ = o.writeTerminationMessage(message.String()) // outside a Pod, there is no such file
 	}
 	return cmdline.ExitCode(err)
 }
@@ -87,12 +90,12 @@ func (o *options) checkVolume() error {
 	return nil
 }
 
-// writeTerminationLog writes err to the file that kubelet provides, if this is a container of a Pod.
-func (o *options) writeTerminationLog(err error) {
-	file, openErr := os.OpenFile(o.terminationLog, os.O_WRONLY|os.O_TRUNC, 0)
-	if openErr != nil {
-		return
+// writeTerminationMessage fills the file that kubelet provides, and copies into the Pod's status when the container ends.
+func (o *options) writeTerminationMessage(message string) error {
+	file, err := os.OpenFile(o.terminationLog, os.O_WRONLY|os.O_TRUNC, 0)
+	if err != nil {
+		return err
 	}
-	defer file.Close()
-	cmdline.Print(file, err, cmdline.Hint)
+	_, err = file.WriteString(message)
+	return errors.Join(err, file.Close())
 }

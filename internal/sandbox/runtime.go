@@ -1,17 +1,12 @@
 package sandbox
 
 import (
-	"bytes"
-	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -26,8 +21,6 @@ const (
 	defaultRuntimeDir = "/opt/node-mounts"
 	// tokenDigestName is the file in that directory with the SHA-256 of the Pod's token.
 	tokenDigestName = "token.sha256"
-	// minKeyLength rules out passwords. A sandbox can learn its token, and so test guesses of the key at leisure.
-	minKeyLength = 32
 
 	// filesLinkName is sandboxd's --root-dir in the state directory: a symlink, which it resolves for each request.
 	filesLinkName = "workdir"
@@ -60,51 +53,37 @@ func newRuntimeInit(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Prepare the Pod, as an init container",
-		Long: `Copy this binary and the digest of the Pod's token into a directory, and wait like wait.
+		Long: `Copy this binary and the digest of a new random token into a directory, and wait like wait.
+Mount that directory into other containers only read-only.
 
-The token is the HMAC-SHA256 of "sandboxd POD_UID" in hexadecimal, so it opens no other
-Pod. Mount the key into no other container, and the directory only read-only.`,
+Then publish the token, encrypted for the service, as this container's termination message.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			digest, err := tokenDigest(keyFile, podUID)
+			token, err := newPodToken(keyFile, podUID)
 			if err != nil {
 				return err
 			}
 			if err := copySelf(dir); err != nil {
 				return cmdline.WithHint(fmt.Errorf("copy this binary: %w", err), "set --dir to the mountPath of a writable emptyDir")
 			}
-			if err := replaceFile(dir, tokenDigestName, []byte(digest), 0o644); err != nil {
+			if err := replaceFile(dir, tokenDigestName, []byte(token.digest), 0o644); err != nil {
 				return fmt.Errorf("write the token's digest: %w", err)
 			}
-			return waiter{volume: o.volume, timeout: defaultTimeout, log: cmd.ErrOrStderr()}.wait(cmd.Context())
+			err = waiter{volume: o.volume, timeout: defaultTimeout, log: cmd.ErrOrStderr()}.wait(cmd.Context())
+			if err != nil {
+				return err
+			}
+			if err := o.writeTerminationMessage(token.message); err != nil {
+				return cmdline.WithHint(fmt.Errorf("publish the encrypted token: %w", err), "set --termination-log to the container's terminationMessagePath")
+			}
+			return nil
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that the Pod's containers share")
-	f.StringVar(&keyFile, "token-key-file", "", "the `file` with the key, of at least 32 characters, that the pool shares with its clients")
+	f.StringVar(&keyFile, "public-key-file", "", "the PEM `file` with the RSA public key of the service that uses the pool")
 	f.StringVar(&podUID, "pod-uid", "", "the Pod's metadata.uid")
 	return cmd
-}
-
-// tokenDigest returns the value of sandboxd's --auth-token-sha256 for a Pod.
-func tokenDigest(keyFile, podUID string) (string, error) {
-	// kubelet passes $(POD_UID) as it is if that is not defined, which would give all Pods the same token.
-	isUID := len(podUID) == 36 && strings.Trim(podUID, "0123456789abcdef-") == ""
-	if !isUID {
-		return "", cmdline.Usage(fmt.Errorf("--pod-uid %q is not a UID", podUID), "pass a variable whose fieldRef is metadata.uid")
-	}
-	key, err := os.ReadFile(keyFile)
-	if err != nil {
-		return "", cmdline.Usage(fmt.Errorf("read the token key: %w", err), "set --token-key-file to a file of a secret volume")
-	}
-	key = bytes.TrimSpace(key)
-	if len(key) < minKeyLength {
-		return "", cmdline.Usage(fmt.Errorf("the token key has fewer than %d characters", minKeyLength), "create one with `head -c 32 /dev/urandom | base64`")
-	}
-	mac := hmac.New(sha256.New, key)
-	mac.Write([]byte("sandboxd " + podUID))
-	token := hex.EncodeToString(mac.Sum(nil))
-	return fmt.Sprintf("%x", sha256.Sum256([]byte(token))), nil
 }
 
 func newRuntimeStart(o *options) *cobra.Command {

@@ -1,6 +1,14 @@
 package sandbox_test
 
 import (
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/pem"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,22 +32,59 @@ func writeFile(t *testing.T, content string) string {
 	return file
 }
 
+// newKeyPair returns a private key, and its public key in the PEM format.
+func newKeyPair(t *testing.T, bits int) (*rsa.PrivateKey, string) {
+	t.Helper()
+	private, err := rsa.GenerateKey(rand.Reader, bits)
+	must(t, err)
+	public, err := x509.MarshalPKIXPublicKey(private.Public())
+	must(t, err)
+	return private, string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}))
+}
+
+// publishedToken decrypts a termination message as ADR 70 describes it.
+func publishedToken(t *testing.T, terminationLog string, key *rsa.PrivateKey) string {
+	t.Helper()
+	message, err := os.ReadFile(terminationLog)
+	must(t, err)
+	encrypted, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(string(message), "sandboxd-token:"))
+	must(t, err)
+	token, err := rsa.DecryptOAEP(sha256.New(), nil, key, encrypted, []byte("sandboxd "+podUID))
+	must(t, err)
+	return hex.EncodeToString(token)
+}
+
 func TestTheRuntimeStartsOnlyWithTheDigestOfItsPodsToken(t *testing.T) {
 	volume, dir, state := volumeWith(t, statusfile.Status{}), t.TempDir(), t.TempDir()
-	key := strings.Repeat("k", 32) + "\n"
+	private, key := newKeyPair(t, 2048)
+	_, weakKey := newKeyPair(t, 1024)
+	terminationLog := writeFile(t, "")
 	initialize := func(key, uid string) process {
-		return startProcess(t, volume, nil, "runtime", "init", "--dir", dir, "--token-key-file", writeFile(t, key), "--pod-uid", uid)
+		return startProcess(t, volume, nil, "runtime", "init", "--dir", dir, "--public-key-file", writeFile(t, key), "--pod-uid", uid,
+			"--termination-log", terminationLog)
 	}
 	start := func() process {
 		return startProcess(t, volume, nil, "runtime", "start", "--dir", dir, "--state-dir", state, "--", "echo", "--own")
 	}
-	initialize("password", podUID).exits(2, "fewer than 32 characters")
+	initialize("password", podUID).exits(2, "not in the PEM format")
+	initialize(weakKey, podUID).exits(2, "at least 2048 bits")
+	initialize(key+strings.ReplaceAll(key, "PUBLIC", "PRIVATE"), podUID).exits(2, "contains a private key")
 	initialize(key, "$(POD_UID)").exits(2, "is not a UID")
 	start().exits(2, "run `runtime init`")
 
-	initialize(key, podUID).exits(0, "")
-	const digest = "47dea0a754188f249c5e5444db1f30fc7ebceed9877478f4f9d9e114be7b3c37" // from Python's hmac and hashlib
-	start().exits(0, "--root-dir="+state+"/workdir --auth-token-sha256="+digest+" --own")
+	// The init container runs again after a restart of the node.
+	var previous string
+	for range 2 {
+		initialize(key, podUID).exits(0, "")
+		token := publishedToken(t, terminationLog, private)
+		if token == previous {
+			t.Error("the token is not random")
+		}
+		previous = token
+		start().exits(0, fmt.Sprintf("--root-dir=%s/workdir --auth-token-sha256=%x --own", state, sha256.Sum256([]byte(token))))
+	}
+	must(t, os.Remove(terminationLog))
+	initialize(key, podUID).exits(1, "set --termination-log")
 
 	// A restart keeps the workdir, unless sandboxd could not start with it.
 	for before, want := range map[string]string{dir: dir, "/unmounted": volume} {

@@ -69,12 +69,18 @@ func newQuickstartReader(t *testing.T, nodes ...*node.Node) reader {
 // agentSandboxCommands returns the first block of commands on the coding agent's page that contains text.
 func agentSandboxCommands(t *testing.T, text string) string {
 	t.Helper()
-	for _, block := range codeBlocks(t, agentSandboxPage, "sh") {
+	return commandsWith(t, agentSandboxPage, text)
+}
+
+// commandsWith returns the first block of commands on a page that contains text.
+func commandsWith(t *testing.T, page, text string) string {
+	t.Helper()
+	for _, block := range codeBlocks(t, page, "sh") {
 		if strings.Contains(block, text) {
 			return block
 		}
 	}
-	t.Fatalf("%s has no commands with %q", agentSandboxPage, text)
+	t.Fatalf("%s has no commands with %q", page, text)
 	return ""
 }
 
@@ -97,6 +103,10 @@ func (r reader) quickstart(t *testing.T) string {
 	}
 	if after, err := os.ReadFile(r.kubeconfig); err != nil || !bytes.Equal(before, after) {
 		t.Errorf("the quickstart has changed the kubeconfig (%v)", err)
+	}
+	const values = `{{range .items}}{{range .data}}{{base64decode .}}{{end}}{{end}}`
+	if strings.Contains(r.do(t, "kubectl get secrets -n "+runtimes+" -o go-template='"+values+"'"), "PRIVATE KEY") {
+		t.Error("the pool's namespace contains a private key, which every node agent can read")
 	}
 	return out
 }

@@ -42,11 +42,13 @@ func newSDKWorld(t *testing.T) sdkWorld {
 	w.offerGVisor(t)
 	w.agentSandbox(t)
 	w.admin = reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig(), timeout: 30 * time.Minute, env: []string{
-		"NODE_MOUNTS_TOKEN_KEY=" + rand.Text() + rand.Text(), "USER_KEY=" + w.userKey, "PYTHONDONTWRITEBYTECODE=1", "ADMIN_KUBECONFIG=" + w.Kubeconfig(),
+		"USER_KEY=" + w.userKey, "PYTHONDONTWRITEBYTECODE=1", "ADMIN_KUBECONFIG=" + w.Kubeconfig(),
 	}}
 	w.admin.do(t, `kubectl create namespace coding-agent
-kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY/examples/coding-agent/account.yaml"
-kubectl -n datalayer-runtimes create secret generic sandbox-token-key --from-literal=key="$NODE_MOUNTS_TOKEN_KEY"`)
+kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY/examples/coding-agent/account.yaml"`)
+	w.admin.do(t, commandsWith(t, sdkPage, "openssl genrsa"))
+	tokenKey := w.admin.do(t, commandsWith(t, sdkPage, "export NODE_MOUNTS_TOKEN_KEY")+"\nprintenv NODE_MOUNTS_TOKEN_KEY")
+	w.admin.env = append(w.admin.env, "NODE_MOUNTS_TOKEN_KEY="+tokenKey)
 	w.service = w.admin.saveKubeconfig(t, "coding-agent", "coding-agent")
 	return w
 }
@@ -97,13 +99,13 @@ func (w sdkWorld) pytest(t *testing.T, pool, args string) {
 func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	w := newRootWorld(t)
 	for _, c := range []struct{ pool, setting, quick string }{
-		{"assistants", "", "test_features.py"},
+		{"assistants", "", "test_features.py test_tokens.py"},
 		{"assistants-in-gvisor", "runtimeClassName: " + gvisor, "test_features.py -k the_page"},
 	} {
 		t.Run(c.pool, func(t *testing.T) {
 			w.startPool(t, c.pool, c.setting)
 			defer w.unmake(t, "SandboxWarmPool", c.pool)
-			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_failures.py test_forks.py"))
+			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_tokens.py test_failures.py test_forks.py"))
 		})
 	}
 	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, "test_root.py") })

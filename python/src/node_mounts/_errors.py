@@ -166,7 +166,8 @@ _REMEDIES = _reasons.REMEDIES | {
     " workspaces, except for temporary ones.",
     "RootUnusable": "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind().",
     "RootIncomplete": "Add the directory to the pool's image.",
-    "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the key with which the pool's Pods have started.",
+    "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the private key with whose public key the pool's"
+    " Pods have started.",
     "RuntimeUnsupported": "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd.",
     "RuntimeUnreachable": "Check that the Pod runs, and that a NetworkPolicy lets this client reach its ports 8080 and"
     " 9090. kubectl port-forward, the default outside a cluster, cannot reach a gVisor Pod.",
@@ -190,6 +191,7 @@ _ARGUMENT_REMEDIES = {
     "size": 'Pass a size such as size="1.5Gi", or a number of bytes.',
     "default_mode": "Pass permission bits in octal, such as default_mode=0o440.",
     "read_only": "Omit read_only=. For a writable Git or Image, pass copy_on_write=True.",
+    "token_key": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the text of the key from `openssl genrsa`.",
     "note": "Pass one line of at most 200 bytes, without control characters.",
     "url": "Pass an https or ssh URL without credentials. Put those into a Secret, and pass secret_name=.",
 }

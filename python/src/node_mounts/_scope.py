@@ -153,9 +153,13 @@ async def who_am_i(api: Api) -> Json:
 
 async def find_pod(api: Api, of: Pod | Claim) -> Json:
     """Returns the metadata of the Pod."""
+    return dict((await read_pod(api, of))["metadata"])
+
+
+async def read_pod(api: Api, of: Pod | Claim) -> Json:
     if isinstance(of, Pod):
-        pod = dict((await api.request("CoreV1Api", "read_namespaced_pod", of.name, of.namespace))["metadata"])
-        if of.uid not in (None, pod["uid"]):
+        pod = await api.request("CoreV1Api", "read_namespaced_pod", of.name, of.namespace)
+        if of.uid not in (None, pod["metadata"]["uid"]):
             raise api_error("NotFound", f"the Pod {of.name} has been replaced", "Check whose the new Pod is.")
         return pod
     claim = await get_claim(api, of)
@@ -165,9 +169,9 @@ async def find_pod(api: Api, of: Pod | Claim) -> Json:
         raise api_error("NotFound", f"the SandboxClaim {of.name} has no sandbox yet", remedy)
     sandbox = (await api.get(SANDBOXES, of.namespace, name))["metadata"]
     name = sandbox.get("annotations", {}).get("agents.x-k8s.io/pod-name") or name
-    pod = await find_pod(api, Pod(name, of.namespace))
+    pod = await read_pod(api, Pod(name, of.namespace))
     # A name alone may be stale or forged, and lead to another user's Pod.
-    if not (_owns(claim["metadata"], sandbox) and _owns(sandbox, pod)):
+    if not (_owns(claim["metadata"], sandbox) and _owns(sandbox, pod["metadata"])):
         raise api_error("NotFound", f"the Pod {name} does not belong to the SandboxClaim {of.name}", remedy)
     return pod
 

@@ -27,6 +27,7 @@ from ._runtime import Runtime
 from ._sdk import result_of
 from ._session import Session, bindings_of, has_ended
 from ._temporary import delete_generated
+from ._token import load_key
 
 # A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
 DEFAULT_LIFETIME = 8 * 3600
@@ -55,7 +56,8 @@ class Claims:
     ) -> None:
         if type(lifetime) is not int or lifetime <= 0:
             raise invalid_argument("shutdown_after_seconds", "every sandbox expires: it must be a positive integer")
-        self.token_key = token_key or os.environ.get(TOKEN_KEY_VARIABLE)
+        token_key = token_key or os.environ.get(TOKEN_KEY_VARIABLE)
+        self.token_key = load_key(token_key) if token_key else None
         self.namespace = call(0).namespace
         self._policy = call(0).policy
         self._sdk = sdk

@@ -1,7 +1,5 @@
 """Runs commands in sandboxd, through `node-mounts-sandbox runtime run`. internal/sandbox has the other side."""
 
-import hashlib
-import hmac
 import json
 import secrets
 import shlex
@@ -13,6 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import grpc
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError
 from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
@@ -25,6 +24,7 @@ from ._paths import in_root
 from ._request import is_copy
 from ._sdk import result_of
 from ._session import Session
+from ._token import token_of
 
 # A command travels in the environment, because quoting it could make it exceed the 128 KiB of an argument.
 COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
@@ -34,11 +34,6 @@ PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
 PREPARE_TIMEOUT = 60
 
 Environment = dict[str, str] | None
-
-
-def token_of(key: str, pod_uid: str) -> str:
-    """Returns the bearer token of one Pod's sandboxd. Code in that Pod can learn it, so it must open no other."""
-    return hmac.new(key.strip().encode(), f"sandboxd {pod_uid}".encode(), hashlib.sha256).hexdigest()
 
 
 class _NotStartedError(Exception):
@@ -53,14 +48,15 @@ class Runtime:
     """The connection to a sandbox's current Pod. `new_connector` and `new_executor` are classes of the SDK."""
 
     session: Session  # the client sets these two before it returns the sandbox
-    token_key: str | None
+    token_key: RSAPrivateKey | None
 
     def __init__(self, sandbox: Any, new_connector: Callable[..., Any], new_executor: Callable[..., Any]) -> None:
         self._sandbox = sandbox
         self._new_connector = new_connector
         self._new_executor = new_executor
-        self._lock = threading.Lock()  # guards the replacement of the next two
+        self._lock = threading.Lock()  # guards the replacement of the next three
         self.connector = sandbox.connector
+        self._token: str | None = None
         self._pod_uid: str | None = None  # whose token the connector has
         self._is_connected = False  # whether that Pod is assumed to be there
         self._is_rewinding = False
@@ -123,7 +119,6 @@ class Runtime:
             raise _NotStartedError("the root is being rewound", "InProgress")
         if not self._is_connected:
             await self._connect(timeout)
-        pod_uid = self._pod_uid
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
         script, env = self._wrap(command, env, cwd, marker)
         try:
@@ -134,7 +129,7 @@ class Runtime:
                 raise api_error("Forbidden", str(error), remedy) from error
             raise _NotStartedError(str(error)) from error
         except RuntimeError as error:
-            await self._raise_if_known(error, pod_uid, timeout)
+            self._raise_if_known(error)
             raise
         if result.stderr == f"{marker}\n":
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
@@ -142,16 +137,15 @@ class Runtime:
             raise _NotStartedError(refusal.strip(), "NotMounted")
         return result
 
-    async def _raise_if_known(self, error: RuntimeError, pod_uid: str | None, timeout: float) -> None:
+    def _raise_if_known(self, error: RuntimeError) -> None:
         """Raises _NotStartedError, or an error with a reason, in place of the SDK's."""
         self._is_connected = False
         if not isinstance(cause := error.__cause__, grpc.RpcError):
             return
         code, details = cause.code(), cause.details() or ""
         if code == grpc.StatusCode.UNAUTHENTICATED:
-            if (await self.session.find_pod(timeout)).get("uid") == pod_uid:
-                raise mount_error("TokenRefused", "sandboxd refuses the client's token") from error
-            raise _NotStartedError("the Pod is being replaced") from error
+            # The Pod was replaced, or its init container has run again. Its status will soon contain the new token.
+            raise _NotStartedError("sandboxd refuses the token in its Pod's status", "TokenRefused") from error
         if code == grpc.StatusCode.PERMISSION_DENIED:
             raise mount_error("WorkdirUnusable", f"sandboxd cannot start a shell in the workdir: {details}") from error
         lacks_workdir = code == grpc.StatusCode.NOT_FOUND
@@ -183,21 +177,22 @@ class Runtime:
 
     async def _connect(self, timeout: float) -> None:
         """Gives the connector the token of the claim's Pod, which an eviction, a resume or a rewind can replace."""
-        pod = await self.session.find_pod(timeout)
+        pod = await self.session.read_pod(timeout)
         if not pod:
             raise _NotStartedError("the sandbox has no Pod")
-        pod_uid = pod["uid"]
+        pod_uid = pod["metadata"]["uid"]
+        token = token_of(pod, self.token_key)
         with self._lock:
             previous_connector, previous_uid = self.connector, self._pod_uid
-            if pod_uid != previous_uid:
-                self._follow_sandbox_of(pod)
-                self.connector = self._connector_for(pod_uid)
-                self._pod_uid = pod_uid
+            has_changed = pod_uid != previous_uid or token != self._token
+            if has_changed:
+                self._follow_sandbox_of(pod["metadata"])
+                self.connector = self._connector_with(token)
+                self._pod_uid, self._token = pod_uid, token
         self._is_connected = True
-        if pod_uid == previous_uid:
-            return
-        await result_of(previous_connector.close())
-        if previous_uid is not None:
+        if has_changed:
+            await result_of(previous_connector.close())
+        if previous_uid not in (None, pod_uid):
             await self._warn_of_losses(timeout)
 
     def _follow_sandbox_of(self, pod: Json) -> None:
@@ -207,11 +202,11 @@ class Runtime:
             self._sandbox.sandbox_id = name
             self._sandbox._pod_name = self._sandbox._sandbox_name_hash = None
 
-    def _connector_for(self, pod_uid: str) -> Any:
+    def _connector_with(self, token: str | None) -> Any:
         sandbox = self._sandbox
         config = sandbox.connection_config
-        if self.token_key:
-            config = config.model_copy(update={"auth_token": SecretStr(token_of(self.token_key, pod_uid))})
+        if token:
+            config = config.model_copy(update={"auth_token": SecretStr(token)})
         return self._new_connector(
             sandbox_id=sandbox.sandbox_id,
             namespace=sandbox.namespace,

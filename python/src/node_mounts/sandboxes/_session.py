@@ -12,7 +12,7 @@ from .._export import Export
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
 from .._object_names import Names, qualified
 from .._operations import Operations, Wait
-from .._scope import claim_scope, find_access, find_pod, get_claim, is_same_user, list_bindings, list_related_bindings
+from .._scope import claim_scope, find_access, get_claim, is_same_user, list_bindings, list_related_bindings, read_pod
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
 from .._writes import Races
 from ._request import FIRST_UID_LABEL, WORKDIR_LABEL, default_workdir, digest, is_copy
@@ -126,10 +126,10 @@ class Session:
         remedy = "Call create_sandbox() again, which continues its workspaces. extend() postpones an expiry."
         raise api_error("NotFound", f"the SandboxClaim {self.claim.name} has expired or was deleted", remedy)
 
-    async def find_pod(self, timeout: float) -> Json:
-        """Returns the Pod's metadata, or an empty object while the claim has no Pod."""
+    async def read_pod(self, timeout: float) -> Json:
+        """Returns the Pod, or an empty object while the claim has no Pod."""
         with unless_not_found():
-            return await find_pod(self._call(timeout).api, self.claim)
+            return await read_pod(self._call(timeout).api, self.claim)
         return {}
 
     async def mounts_in_place(self, timeout: float) -> list[Mount]:

@@ -201,7 +201,8 @@ class SandboxClient(SdkClient[Sandbox]):
     """The SDK's SandboxClient, with mounts. It takes the SDK's arguments too.
 
     `policy`, `namespace` and `progress` are as for `Client`. Every sandbox gets `mounts`, and has `user` and
-    `shutdown_after_seconds` unless its call names others. `token_key` is the pool's, by default $NODE_MOUNTS_TOKEN_KEY.
+    `shutdown_after_seconds` unless its call names others.
+    `token_key` is the service's private key in the PEM format, by default $NODE_MOUNTS_TOKEN_KEY.
     The default connection is to the Pod's address inside a cluster, and through kubectl port-forward outside.
     """
 

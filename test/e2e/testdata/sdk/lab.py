@@ -17,9 +17,9 @@ OPTIONS = {"connection_config": CONNECTION, "policy": "coding-agent", "namespace
 KEYS = Secret("keys", "$(user)-keys")
 
 
-def kubectl(*args, input=None):
+def kubectl(*args, input=None, check=True):
     command = ["kubectl", "--kubeconfig", os.environ["ADMIN_KUBECONFIG"], "-n", NAMESPACE, *args]
-    return subprocess.run(command, input=input, stdout=subprocess.PIPE, text=True, check=True).stdout
+    return subprocess.run(command, input=input, stdout=subprocess.PIPE, text=True, check=check).stdout
 
 
 def get(*args):

@@ -1,5 +1,9 @@
 import asyncio
 import json
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
 
 import k8s_agent_sandbox
 import pytest
@@ -65,6 +69,21 @@ def test_a_sandbox_follows_a_restart_and_an_eviction(sandboxes, ada):
     kubectl("delete", "pod", pod)
     with pytest.warns(WorkspaceWarning, match="scratch: the Pod was replaced"):
         assert output(sandbox, "echo twice >>work; echo $(cat work) $API_KEY", timeout=180) == f"once twice {ada.key}"
+
+
+def test_a_sandbox_follows_the_new_token_when_its_init_containers_run_again(sandboxes, ada):
+    sandbox = sandboxes.create_sandbox(POOL, **ada.call)
+    output(sandbox, "echo before >work")
+    token = sandbox.connector.connection_config.auth_token
+    pod = sandbox.get_pod_name()
+    uid = get("pod", pod)["metadata"]["uid"]
+    for process in Path("/proc").glob("[0-9]*"):  # kills the whole Pod, as a restart of its node does
+        with suppress(FileNotFoundError, ProcessLookupError):
+            if uid in (process / "cgroup").read_text() and "containerd" not in (process / "comm").read_text():
+                os.kill(int(process.name), signal.SIGKILL)
+    until(lambda: get("pod", pod)["status"]["containerStatuses"][0]["restartCount"])
+    assert output(sandbox, "cat work", timeout=180) == "before"
+    assert sandbox.connector.connection_config.auth_token != token
 
 
 def test_no_command_runs_without_its_mounts(sandboxes, ada):
@@ -152,5 +171,3 @@ def test_mistakes_have_their_reasons(sandboxes, ada):
     bare = sandboxes.create_sandbox(POOL)
     bare.files.write("file", "scratch")
     assert output(bare, "touch ~/.settings; cat file") == "scratch"
-    with pytest.raises(NodeMountsError, match="TokenRefused"):
-        SandboxClient(**OPTIONS, token_key="another").get_sandbox(bare.claim_name).commands.run("true")

@@ -85,8 +85,6 @@ async def cannot_call_another(attacker, victim):
         assert "401" in (await attacker.commands.run(f"{command} http://{await victim.get_pod_ip()}:8080/v1/files/")).stderr
     with pytest.raises(RuntimeError, match="UNAUTHENTICATED"):
         k8s_agent_sandbox.SandboxClient(config).get_sandbox(victim.claim_name, NAMESPACE).commands.run("true")
-    readable = await attacker.commands.run("cat /token/key /opt/node-mounts/token* /proc/1/environ /proc/1/cmdline")
-    assert os.environ["NODE_MOUNTS_TOKEN_KEY"] not in readable.stdout
 
 
 def test_the_clients_mounts_are_saved_at_the_end_and_continue(ada):
