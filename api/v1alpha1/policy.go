@@ -83,7 +83,7 @@ type MountPolicySpec struct {
 	// +optional
 	Allow []Rule `json:"allow,omitempty"`
 	// limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
-	// is unmounted or deleted. They apply to every object with an author or a user. For authors, they default to
+	// is unmounted or deleted. They apply to every object with an author or a user. They default to
 	// 100 objects, 160Gi of nodeDisk, 8 holders and 1Ti stored.
 	//
 	// +optional

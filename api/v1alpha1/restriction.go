@@ -68,7 +68,7 @@ type RestrictedUser struct {
 
 // ObjectLimit is the limits.objects of a policy.
 type ObjectLimit struct {
-	// policy is the name of a MountPolicy, or "*" for all others. The limit for "*" applies only to authors.
+	// policy is the name of a MountPolicy, or "*" for all others.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253

@@ -15,11 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/storetest"
 )
@@ -73,6 +75,14 @@ func newForksWorld(b *testing.B) *forksWorld {
 	config.Wrap(func(api http.RoundTripper) http.RoundTripper { return serviceProxy{api, exports} })
 	w.api = kubernetes.NewForConfigOrDie(config).CoreV1().RESTClient()
 	w.workspaces, w.bindings = client.NewWorkspaces(w.api), client.NewMountBindings(w.api)
+
+	// The burst gives one user more forks than the default limits allow.
+	policies := w.objects.Resource(v1alpha1.GroupVersion.WithResource("mountpolicies"))
+	limits := []byte(`{"spec": {"limits": {"objects": 1000, "nodeDisk": "1Ti", "stored": "10Ti"}}}`)
+	await.NoError(b, "higher limits", func() error {
+		_, err := policies.Patch(b.Context(), v1alpha1.DefaultPolicy, types.MergePatchType, limits, metav1.PatchOptions{})
+		return err
+	})
 	return w
 }
 

@@ -203,7 +203,7 @@ func (r *scaleRun) grant(workspace int) (revoke func()) {
 	binding := &v1alpha1.MountBinding{
 		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name},
 		Spec: v1alpha1.MountBindingSpec{
-			Access: r.crowd.Unlimited(user), Pods: v1alpha1.PodSelector{Name: pod.Name},
+			Access: r.crowd.Ordinary(user), Pods: v1alpha1.PodSelector{Name: pod.Name},
 			Mounts: []v1alpha1.Mount{{Target: "scratch", Empty: &v1alpha1.EmptySource{}}, {Target: "work", Workspace: &v1alpha1.WorkspaceSource{Name: name}}},
 		},
 	}

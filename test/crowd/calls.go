@@ -42,7 +42,7 @@ func (c *Crowd) MeasureCalls(isHeld func(Request) bool) (costs []Cost) {
 		costs = append(costs, cost)
 	}
 	var w *v1alpha1.Workspace
-	owner := c.Unlimited("ada")
+	owner := c.Ordinary("ada")
 	measure("create", func() { w = c.Create(name, owner) })
 	pod := c.Mount(w)
 	measure("save", func() { c.Save(w, pod) })

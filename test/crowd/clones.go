@@ -39,7 +39,7 @@ func Simulated(i int) (name, user string) {
 // createOriginals creates a workspace that has been used, and another that has also been deleted, and clones them.
 func (c *Crowd) createOriginals() (workspaces, retained *clones) {
 	createUsed := func(name string) *v1alpha1.Workspace {
-		w := c.Create(name, c.Unlimited("original-user"))
+		w := c.Create(name, c.Ordinary("original-user"))
 		pod := c.Mount(w)
 		c.Save(w, pod)
 		c.Unmount(w, pod)

@@ -97,8 +97,8 @@ func (c *Crowd) newName(prefix string) string {
 	return fmt.Sprint(prefix, "-", c.serial)
 }
 
-// Unlimited returns a service's user to whom no limit applies.
-func (c *Crowd) Unlimited(user string) v1alpha1.Access {
+// Ordinary returns a service's user with the default limits.
+func (c *Crowd) Ordinary(user string) v1alpha1.Access {
 	return v1alpha1.Access{Policy: c.Namespace, User: user}
 }
 
@@ -115,14 +115,14 @@ func (c *Crowd) createObjects() {
 	c.API, err = client.New(c.Admin, client.Options{Scheme: scheme})
 	c.must(err)
 
-	unlimited := policy.Default()
-	unlimited.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}}}
-	limited := unlimited.DeepCopy()
-	unlimited.Name, limited.Name = c.Unlimited("").Policy, c.Limited("").Policy
+	ordinary := policy.Default()
+	ordinary.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}}}
+	limited := ordinary.DeepCopy()
+	ordinary.Name, limited.Name = c.Ordinary("").Policy, c.Limited("").Policy
 	limited.Spec.Limits = &v1alpha1.Totals{Stored: resource.NewQuantity(WithinLimit*(grant.StoreFactor+grant.DefaultHistoryFactor)*workspaceSize, resource.BinarySI)}
 	named := metav1.ObjectMeta{Name: c.Namespace}
 	ready := corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}}
-	for _, o := range []client.Object{unlimited, limited, &corev1.Namespace{ObjectMeta: named}, &corev1.Node{ObjectMeta: named, Status: ready}} {
+	for _, o := range []client.Object{ordinary, limited, &corev1.Namespace{ObjectMeta: named}, &corev1.Node{ObjectMeta: named, Status: ready}} {
 		c.must(c.API.Create(c.t.Context(), o))
 	}
 }
@@ -152,7 +152,7 @@ func (c *Crowd) Stop() {
 }
 
 // awaitStartup waits until the controller has read each retained directory, and has counted what the namespace stores.
-// It does both once in the background, and admits no workspace under a limit before that count.
+// It does both once in the background, and admits no user's workspace before that count.
 func (c *Crowd) awaitStartup() {
 	c.Create(c.newName("counted"), c.Limited(c.newName("user")))
 	await.Until(c.t, "a read of each retained directory", func() bool { return c.Store.retainedReads() == c.Retained })

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -121,4 +122,31 @@ func bridgeSecrets(t *testing.T, c *cluster) {
 	must(t, create(ada(), "token", client.DryRunAll))
 	must(t, c.as(t, bob()).Create(t.Context(), request(bob(), "researchers", c.pod(t, "red", "bob"), files("a")), client.DryRunAll))
 	must(t, c.admin.DeleteAllOf(t.Context(), &corev1.Secret{}, client.InNamespace("red"), client.HasLabels{v1alpha1.BridgeLabel}))
+}
+
+// defaultLimits uses a policy that sets no limits.
+func (f *fleet) defaultLimits(t *testing.T) {
+	greedy := v1alpha1.Access{User: "greedy"}
+	huge := newWorkspace("red", "huge", greedy)
+	huge.Spec.Size = new(resource.MustParse("200Gi"))
+	must(t, f.admin.Create(t.Context(), huge))
+	f.awaitObject(t, "the limit on stored bytes", huge, func() bool { return strings.Contains(huge.ReadyCondition().Message, "of the 1Ti that limits.stored") })
+	o := f.bind(t, "huge", greedy, scratch("", "81Gi"))
+	f.awaitObject(t, "the limit on node disk", o, func() bool {
+		return strings.Contains(fmt.Sprint(o.Status.Conditions), "of the 160Gi that limits.nodeDisk")
+	})
+
+	create := func(who v1alpha1.Access, options ...client.CreateOption) error {
+		return f.admin.Create(t.Context(), &v1alpha1.MountBinding{
+			ObjectMeta: metav1.ObjectMeta{Namespace: "red", GenerateName: "many-"},
+			Spec:       v1alpha1.MountBindingSpec{Access: who, Pods: v1alpha1.PodSelector{Name: "absent"}, Mounts: o.Spec.Mounts},
+		}, options...)
+	}
+	for range 98 {
+		must(t, create(greedy))
+	}
+	await.Until(t, "the limit on objects", func() bool { return isDeniedFor(create(greedy, client.DryRunAll), "greedy uses 100 of the 100") })
+	must(t, create(v1alpha1.Access{User: "modest"}, client.DryRunAll))
+	must(t, f.admin.DeleteAllOf(t.Context(), &v1alpha1.MountBinding{}, client.InNamespace("red")))
+	must(t, f.admin.Delete(t.Context(), huge))
 }

@@ -77,6 +77,7 @@ func TestManyUsers(t *testing.T) {
 	t.Run("a deleted user leaves nothing", f.deletesAUser)
 	t.Run("idle workspaces cost nothing", f.staysIdle)
 	t.Run("a Secret reaches only the owner that it names", f.secretsNameTheirOwner)
+	t.Run("a service's user has limits by default", f.defaultLimits)
 }
 
 func newFleet(t *testing.T) *fleet {

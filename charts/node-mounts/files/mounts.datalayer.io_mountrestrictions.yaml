@@ -69,7 +69,7 @@ spec:
                   type: integer
                 policy:
                   description: policy is the name of a MountPolicy, or "*" for all
-                    others. The limit for "*" applies only to authors.
+                    others.
                   maxLength: 253
                   minLength: 1
                   type: string

@@ -130,7 +130,7 @@ type desiredState struct {
 	ignored     []types.UID         // the objects that exceed maxAuthorMounts
 
 	charges charges // nil unless a user has a desired copy
-	// room has an entry for each user with a limit on node disk whose charges grow: the bytes that their other Pods
+	// room has an entry for each user whose charges grow: the bytes that their other Pods
 	// may have in total.
 	room map[string]int64
 }

@@ -191,9 +191,6 @@ func (s *shared) admitGrowth(ctx context.Context, pod *corev1.Pod, d *desiredSta
 	}
 	access := m.spec.object.Spec.Access
 	limit := policy.Limits(m.spec.permission.policy, access).NodeDisk
-	if limit == policy.Unlimited {
-		return true
-	}
 	here := d.charges.total(m.User)
 	used := here + s.diskElsewhere(ctx, client.ObjectKeyFromObject(pod), m.User)
 	if used+growth <= limit {
@@ -272,17 +269,11 @@ func (s *shared) reserve(ctx context.Context, pod *corev1.Pod, d desiredState) b
 	return true
 }
 
-// watchCharges makes b reconcile what mapObject returns for the limited objects of each user whose charges change.
+// watchCharges makes b reconcile what mapObject returns for the objects of each user whose charges change.
 func (s *shared) watchCharges(b *builder.Builder, mapObject handler.MapFunc) *builder.Builder {
-	ifLimited := func(ctx context.Context, o client.Object) []ctrl.Request {
-		if s.limitsOf(o.(*v1alpha1.MountBinding).Spec.Access).NodeDisk == policy.Unlimited {
-			return nil
-		}
-		return mapObject(ctx, o)
-	}
 	mapPod := func(ctx context.Context, pod client.Object) (requests []ctrl.Request) {
 		for _, user := range s.chargedUsers(pod) {
-			requests = append(requests, s.mapObjects(ctx, ifLimited, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByUser: user})...)
+			requests = append(requests, s.mapObjects(ctx, mapObject, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByUser: user})...)
 		}
 		return requests
 	}

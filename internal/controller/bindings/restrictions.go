@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -34,7 +35,7 @@ const (
 	maxCountWait = 30 * time.Second
 	// countInterval is how often a namespace is counted without an event. A watch that fails causes none.
 	countInterval = 30 * time.Second
-	// anyPolicy is the v1alpha1.ObjectLimit.Policy of the default for authors.
+	// anyPolicy is the v1alpha1.ObjectLimit.Policy of the default.
 	anyPolicy = "*"
 	// maxUserName is the limit of v1alpha1.RestrictedUser.Name, in characters.
 	maxUserName = 255
@@ -99,6 +100,9 @@ func (r *restrictionReconciler) mayChangeRestriction(ctx context.Context, o clie
 	owner := ownerOf(o)
 	if owner.Author != nil { // All authors share a limit.
 		return true
+	}
+	if owner.User == "" { // No limit applies.
+		return false
 	}
 	user := v1alpha1.RestrictedUser{Name: owner.UserName()}
 	current, exists := r.restrictions.Get("", o.GetNamespace()).(*v1alpha1.MountRestriction)
@@ -211,7 +215,7 @@ func (r *restrictionReconciler) restrict(next *v1alpha1.MountRestriction, object
 	next.AllAuthors = ""
 	next.Users = nil
 	next.ObjectLimits = r.objectLimits(next.Name)
-	users, ofAuthors := r.countByUser(objects)
+	users, ofAuthors := countByUser(objects)
 	if ofAuthors >= r.NamespaceObjects {
 		next.AllAuthors = fmt.Sprintf("the users of this namespace have %d of the %d objects that the chart's controller.namespaceLimits.objects allows: "+
 			"delete MountBindings, MountSnapshots or Workspaces, or ask an administrator to raise it", ofAuthors, r.NamespaceObjects)
@@ -228,14 +232,13 @@ func (r *restrictionReconciler) restrict(next *v1alpha1.MountRestriction, object
 	next.Users = next.Users[:min(len(next.Users), v1alpha1.MaxRestrictedUsers)]
 }
 
-// countByUser returns the users to whom a limit on objects applies, authors first, and the total of all authors.
-func (r *restrictionReconciler) countByUser(objects []client.Object) (users []v1alpha1.RestrictedUser, ofAuthors int) {
+// countByUser returns the count of each user, authors first, and the total of all authors.
+func countByUser(objects []client.Object) (users []v1alpha1.RestrictedUser, ofAuthors int) {
 	type key struct {
 		name     string
 		isAuthor bool
 	}
 	counts := map[key]v1alpha1.RestrictedUser{}
-	isLimited := map[key]bool{}
 	for _, o := range objects {
 		a := ownerOf(o)
 		k := key{a.UserName(), a.Author != nil}
@@ -247,16 +250,11 @@ func (r *restrictionReconciler) countByUser(objects []client.Object) (users []v1
 			u.Objects++
 		}
 		counts[k] = u
-		isLimited[k] = isLimited[k] || r.limitsOf(a).Objects != policy.Unlimited
 		if k.isAuthor {
 			ofAuthors++
 		}
 	}
-	for k, u := range counts {
-		if isLimited[k] {
-			users = append(users, u)
-		}
-	}
+	users = slices.Collect(maps.Values(counts))
 	slices.SortFunc(users, func(a, b v1alpha1.RestrictedUser) int {
 		switch {
 		case a.Author == b.Author:
@@ -271,15 +269,12 @@ func (r *restrictionReconciler) countByUser(objects []client.Object) (users []v1
 
 // isAtLimit reports whether a user has reached the limit on Secrets of bridges, or any of the limits on objects.
 func isAtLimit(u v1alpha1.RestrictedUser, limits []v1alpha1.ObjectLimit) bool {
-	isReached := func(l v1alpha1.ObjectLimit) bool {
-		applies := l.Policy != anyPolicy || u.Author
-		return applies && u.Objects >= l.Objects
-	}
+	isReached := func(l v1alpha1.ObjectLimit) bool { return u.Objects >= l.Objects }
 	return u.BridgeSecrets >= v1alpha1.MaxBridgeSecrets || slices.ContainsFunc(limits, isReached)
 }
 
 // objectLimits returns the limit of every policy that selects a namespace and sets one, because a user's next object
-// may name any of them. The default for authors comes last.
+// may name any of them. The default comes last.
 func (r *restrictionReconciler) objectLimits(namespace string) (limits []v1alpha1.ObjectLimit) {
 	n, known := r.namespaces.Get("", namespace).(*corev1.Namespace)
 	for _, o := range r.policies.List() {
@@ -290,6 +285,5 @@ func (r *restrictionReconciler) objectLimits(namespace string) (limits []v1alpha
 		}
 	}
 	slices.SortFunc(limits, func(a, b v1alpha1.ObjectLimit) int { return strings.Compare(a.Policy, b.Policy) })
-	defaults := policy.Limits(nil, v1alpha1.Access{Author: &v1alpha1.Author{}})
-	return append(limits, v1alpha1.ObjectLimit{Policy: anyPolicy, Objects: int32(defaults.Objects)})
+	return append(limits, v1alpha1.ObjectLimit{Policy: anyPolicy, Objects: int32(policy.DefaultLimits().Objects)})
 }

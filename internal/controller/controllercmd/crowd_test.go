@@ -60,7 +60,7 @@ func callsCostTheSame(c cluster) {
 
 func ttlEndsAfterRestart(c cluster) {
 	many := c.crowd("expiring", manyWorkspaces())
-	w := many.Create("idle", many.Unlimited("ada"))
+	w := many.Create("idle", many.Ordinary("ada"))
 	pod := many.Mount(w)
 	many.Save(w, pod)
 	many.Unmount(w, pod)
@@ -81,7 +81,7 @@ func concurrentCreations(c cluster) {
 	// The creations outnumber the controller's workers, but those within the limits do not.
 	const users, perUser = 5, 5
 	many := c.crowd("creating", manyWorkspaces())
-	saved := many.Create("saved", many.Unlimited("ada"))
+	saved := many.Create("saved", many.Ordinary("ada"))
 	pod := many.Mount(saved)
 
 	release := many.Store.Hold(func(r crowd.Request) bool { return r.Op == storagetest.Create })

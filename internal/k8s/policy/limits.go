@@ -35,14 +35,19 @@ func (a Amounts) with(t v1alpha1.Totals) Amounts {
 	return a
 }
 
+// DefaultLimits returns each user's limits under a policy that sets none. They admit 20 workspaces of the default size,
+// of which five are mounted, and ten mounted forks of full ones.
+func DefaultLimits() Amounts {
+	return Amounts{Objects: 100, NodeDisk: 160 << 30, Holders: 8, Stored: 1 << 40}
+}
+
 // Limits returns the limits of a request under a policy, which may be nil. docs/adr/0043 explains them.
 func Limits(p *v1alpha1.MountPolicy, a v1alpha1.Access) Amounts {
-	limits := Amounts{Unlimited, Unlimited, Unlimited, Unlimited}
-	if a.Author != nil {
-		// This admits 20 workspaces of the default size, of which five are mounted, and ten mounted forks of full ones.
-		limits = Amounts{Objects: 100, NodeDisk: 160 << 30, Holders: 8, Stored: 1 << 40}
+	if a.UserName() == "" {
+		return Amounts{Unlimited, Unlimited, Unlimited, Unlimited}
 	}
-	if p == nil || p.Spec.Limits == nil || a.UserName() == "" {
+	limits := DefaultLimits()
+	if p == nil || p.Spec.Limits == nil {
 		return limits
 	}
 	return limits.with(*p.Spec.Limits)
