@@ -116,6 +116,19 @@ spec:
             runbook_url: {{ $runbooks }}/NodeMountRevocationFailing.md
         {{- end }}
         {{- if include "node-mounts.hasWorkspaces" . }}
+        {{- $workspaces := printf "namespace=%q, deployment=%q" .Release.Namespace (include "node-mounts.workspaceController" .) }}
+        - alert: NodeMountWorkspaceControllerDown
+          expr: |-
+            max by (namespace, deployment) (kube_deployment_status_replicas_available{ {{- $workspaces -}} }) == 0
+            or (absent(kube_deployment_status_replicas_available{ {{- $workspaces -}} })
+            and on () kube_daemonset_status_number_ready{ {{- $daemonset -}} })
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: No workspace controller of node-mounts is available
+            description: New workspaces, forks, snapshots, rewinds and exports wait or fail, and the status of each Workspace is stale.
+            runbook_url: {{ $runbooks }}/NodeMountWorkspaceControllerDown.md
         # The agents also know of a failing save whose Pod is gone, and need no controller to report it.
         - alert: NodeMountWorkspaceNotSaved
           expr: |-

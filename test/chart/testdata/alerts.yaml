@@ -199,6 +199,23 @@ tests:
     alert_rule_test:
       - {eval_time: 10m, alertname: NodeMountControllerDown, exp_alerts: []}
       - {eval_time: 30m, alertname: NodeMountControllerDown, exp_alerts: []}
+  - name: no workspace controller is available for five minutes
+    interval: 1m
+    input_series:
+      - series: kube_deployment_status_replicas_available{namespace="datalayer-system", deployment="datalayer-node-mounts-workspaces"}
+        values: 1x5 0x60
+      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
+        values: 5x60
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NodeMountWorkspaceControllerDown, exp_alerts: []}
+      - eval_time: 12m
+        alertname: NodeMountWorkspaceControllerDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: datalayer-system, deployment: datalayer-node-mounts-workspaces}
+            exp_annotations:
+              summary: No workspace controller of node-mounts is available
+              description: New workspaces, forks, snapshots, rewinds and exports wait or fail, and the status of each Workspace is stale.
+              runbook_url: https://books.example.org/NodeMountWorkspaceControllerDown.md
   - name: nobody is scraped
     interval: 1m
     input_series:
