@@ -2416,7 +2416,7 @@ spec:
       expression: params.?users.orValue([]).filter(u, u.author == variables.isAuthor && u.name == variables.user)
     # "*" is the last.
     - name: limits
-      expression: params.?objectLimits.orValue([]).filter(l, l.policy == variables.policy || (l.policy == "*" && variables.isAuthor))
+      expression: params.?objectLimits.orValue([]).filter(l, l.policy == variables.policy || l.policy == "*")
   validations:
     - expression: "!variables.isAuthor || !has(params.allAuthors)"
       reason: Forbidden
