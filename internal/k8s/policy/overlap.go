@@ -48,5 +48,6 @@ func aroundUser(rule v1alpha1.FlatRule, vars Variables) (prefix, suffix string, 
 // shareSources reports whether a source means the same in both kinds.
 func shareSources(a, b grant.Kind) bool {
 	isOnSharedVolume := func(kind grant.Kind) bool { return kind == grant.KindHome || kind == grant.KindSharedFolder }
-	return a == b || isOnSharedVolume(a) && isOnSharedVolume(b)
+	bothOnSharedVolume := isOnSharedVolume(a) && isOnSharedVolume(b)
+	return a == b || bothOnSharedVolume
 }
