@@ -32,6 +32,9 @@ func TestNoObjectStopsTheControllers(t *testing.T) {
 	t.Parallel()
 	_, c := startAPI(t)
 	go c.runFakeAgents(t.Context())
+	// The default limits would keep most of her objects from the code behind them.
+	c.patch(&v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: v1alpha1.DefaultPolicy}},
+		`{"spec": {"limits": {"objects": 1000000, "nodeDisk": "1000Ti", "stored": "1000Ti"}}}`)
 	controllers := c.startControllers()
 	all := c.mutations()
 
