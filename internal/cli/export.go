@@ -154,6 +154,9 @@ func (o *exportOptions) run(cmd *cobra.Command, args []string) error {
 }
 
 func (o *exportOptions) export(ctx context.Context, op *operation, e client.Export) error {
+	if o.all && o.path == "" {
+		fmt.Fprintln(op.errOut, "warning: the tar is untrusted: git runs the sandbox's code wherever you unpack it")
+	}
 	content := download(func(w io.Writer) error {
 		if o.path != "" {
 			return e.File(ctx, w, o.path)

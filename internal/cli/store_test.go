@@ -61,7 +61,7 @@ func TestTheCommandsOfTheBackupGuideWork(t *testing.T) {
 	}
 	// The volume is lost before each restore.
 	script = regexp.MustCompile(`(?m)^node-mounts store copy /backup/2026-01-31 /store( team/app)?$`).ReplaceAllString(script, "rm -r /store\n$0")
-	script += "node-mounts store check /store; node-mounts store extract /store team/app restored; diff -r -x index restored /backup/app"
+	script += "node-mounts store check /store; node-mounts store extract /store team/app restored; diff -r restored /backup/app"
 
 	cmd := exec.CommandContext(t.Context(), "sh", "-exc", strings.ReplaceAll(script, " /", " ./"))
 	cmd.Dir = t.TempDir()

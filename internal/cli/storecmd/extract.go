@@ -40,12 +40,11 @@ func newExtract(open BucketOpener) *cobra.Command {
 		Use:   "extract STORE NAMESPACE/NAME OUTPUT",
 		Short: "Write all files of a checkpoint to a directory or a tar",
 		Long: `extract writes a checkpoint with its base snapshot and its Git base to OUTPUT, a new or empty
-directory. The result is a working repository, with its unpushed commits. That of a fork includes
-the files that it has inherited.
+directory. That of a fork includes the files that it has inherited.
 
-It omits and lists what could harm you: Git's hooks and settings, symlinks that may lead outside,
-and names that are unsafe on some systems. If files are damaged, it writes all others, lists the
-damaged ones, and exits with 3.`,
+It omits and lists what could harm you: .git and whatever else Git could take for a repository,
+symlinks that may lead outside, and names that are unsafe on some systems. If files are damaged, it
+writes all others, lists the damaged ones, and exits with 3.`,
 		Example: `  node-mounts store extract /backup/2026-01-31 team-a/ada-app ada-app
   node-mounts store extract /backup/2026-01-31 team-a/ada-app ada-app.tar --tar --checkpoint 12 --verbatim`,
 		Args: cmdline.ArgsBetween(3, 3, "a STORE, NAMESPACE/NAME and an OUTPUT"),
@@ -58,7 +57,7 @@ damaged ones, and exits with 3.`,
 	cmd.Flags().Int64Var(&x.checkpoint, "checkpoint", 0, "`number` of the checkpoint (default: the newest)")
 	cmd.Flags().StringVar(&x.recovered, "recovered", "", "extract the recovered changes of this `writer`")
 	cmd.Flags().BoolVar(&x.tar, "tar", false, "write a tar to the new file OUTPUT, or to standard output if that is -")
-	cmd.Flags().BoolVar(&x.verbatim, "verbatim", false, "keep all names, symlinks and Git files; git then runs the sandbox's code, so use the result only in a sandbox")
+	cmd.Flags().BoolVar(&x.verbatim, "verbatim", false, "also write .git, and all symlinks and names; the result is untrusted, and git runs the sandbox's code there")
 	cmd.Flags().Var(&x.maxSize, "max-size", "refuse a checkpoint whose files take more")
 	return cmd
 }
@@ -117,6 +116,9 @@ func (x *extractRun) extract(ctx context.Context, store storage.Storage, d backu
 		return err
 	}
 	defer opened.Close()
+	if x.verbatim {
+		fmt.Fprintln(x.errOut, "warning: the result is untrusted: git runs the sandbox's code there, also from an editor or a shell prompt, and symlinks may lead to your own files")
+	}
 	write := func(to view.Target) error {
 		options := view.ExtractOptions{Verbatim: x.verbatim, MaxBytes: x.maxSize.Value(), Omitted: x.report}
 		return view.Extract(ctx, to, opened.Content, options)

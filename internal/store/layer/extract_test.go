@@ -2,7 +2,6 @@ package layer_test
 
 import (
 	"bytes"
-	"crypto/sha1"
 	"errors"
 	"os"
 	"os/exec"
@@ -53,80 +52,27 @@ func extracted(t *testing.T, c layer.Content, o view.ExtractOptions) (dir string
 	return root.Name(), omitted
 }
 
-func TestAnExtractedRepositoryWorksWithoutItsServer(t *testing.T) {
-	const base = `git init -q --template= -b main; mkdir src; echo a | tee src/a src/b >$(printf %0200d 1); git add .; git commit -qm pushed
-		git remote add origin https://example.org/app.git; git update-ref refs/remotes/origin/main HEAD; git branch -qu origin/main; git gc -q`
-	const work = `echo b >src/a; git commit -qam unpushed; echo c >src/a; git stash -q; echo d >src/a; git add src/a; rm src/b
-		echo e | tee untracked >intended; git add -N intended; git branch config; git remote add fork https://ada:secret@example.org/fork.git
-		git init -q --template= nested; git -C nested commit -q --allow-empty -m nested; `
-	const describe = "{ git status -sb; git log --all --format=%s; git stash list; git remote get-url origin; git -C nested log; git fsck; } "
-	for _, version := range []string{"3", "4"} {
-		v := changedCopy(t, base, work+"git update-index --index-version "+version)
-		dir, omitted := extracted(t, withStoredBase(t, v), view.ExtractOptions{})
-		want := t.TempDir() + "/want"
-		shellIn(t, v.path, describe+">"+want+"; grep -q 'ahead 1' "+want)
-		shellIn(t, dir, describe+"| diff - "+want+"; if grep secret .git/config; then false; fi")
-		if !slices.Contains(omitted, ".git/config") {
-			t.Errorf("the omissions are %q", omitted)
-		}
-	}
-}
-
-func TestGitRunsNoCodeOfTheSandboxInAnExtractedRepository(t *testing.T) {
+func TestAnExtractionContainsNoRepository(t *testing.T) {
 	const base = "git init -q --template=; echo a >a; git add a; git commit -qm a"
 	const submodule = `git init -q --template= s; git -C s commit -q --allow-empty -m s; git add s 2>/dev/null; `
 	for name, attack := range map[string]string{
 		"settings":                   "settings .git/config",
-		"settings after a remote":    `printf '[remote "a"]\n[core]fsmonitor = touch $RAN\n' >>.git/config`,
-		"settings behind a symlink":  "settings s; ln -sf ../s .git/config",
-		"settings with a hard link":  "settings .a; ln -f .a .git/config",
-		"settings of the work tree":  "git config extensions.worktreeConfig true; settings .git/config.worktree",
-		"a hook":                     "hook .git/hooks/reference-transaction",
-		"hooks behind a symlink":     "hook h/reference-transaction; ln -s ../h .git/hooks",
 		"a common directory":         "storage c; hook c/hooks/reference-transaction; echo ../c >.git/commondir",
 		"a gitfile":                  "mv .git g; settings g/config; echo gitdir: g >.git",
 		"a symlink for .git":         "mv .git g; settings g/config; ln -s g .git",
 		"a nested repository":        submodule + "settings s/.git/config",
 		"a submodule":                submodule + "mkdir .git/modules; mv s/.git .git/modules/s; echo gitdir: ../.git/modules/s >s/.git; settings .git/modules/s/config",
-		"a repository among refs":    "headref .git/logs/r; storage .git/logs/r; settings .git/logs/r/config",
-		"hooks among refs":           "headref .git/logs/r; storage .git/logs/r; hook .git/logs/r/hooks/reference-transaction",
-		"a repository in a .git":     "headref .git/logs/r/.git; storage .git/logs/r/.git; settings .git/logs/r/.git/config",
 		"a repository without a dot": "headref sub; storage sub; settings sub/config",
-		"a rebase in progress": `mkdir .git/rebase-merge; git rev-parse HEAD >.git/rebase-merge/onto; cd .git/rebase-merge; cp onto orig-head
-			echo detached HEAD >head-name; touch interactive; echo 'exec touch $RAN' >git-rebase-todo`,
+		"a HEAD with a hard link":    "headref sub; storage sub; settings sub/config; ln sub/HEAD first",
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := withStoredBase(t, changedCopy(t, base, attack))
 			if dir, _ := extracted(t, c, view.ExtractOptions{Verbatim: true}); !gitRunsTheSandboxsCode(t, dir) {
 				t.Fatal("the attack fails even when nothing is omitted")
 			}
-			if dir, _ := extracted(t, c, view.ExtractOptions{}); gitRunsTheSandboxsCode(t, dir) {
-				t.Error("Git ran the sandbox's code")
-			}
+			dir, _ := extracted(t, c, view.ExtractOptions{})
+			shellIn(t, dir, `test -f a; for path in $(find .); do if git rev-parse --resolve-git-dir $path; then exit 1; fi; done`)
 		})
-	}
-}
-
-func TestAnExtractedRepositoryReadsNoOtherAndStartsNoTransport(t *testing.T) {
-	v := changedCopy(t, "git init -q --template=", `echo /other/objects >.git/objects/info/alternates; git remote add a 'ext::touch ran'
-		git remote add b /other; git remote add c ssh://-oProxyCommand=x/y; git config remote.a.uploadpack 'touch ran'; git config remote.a.vcs x`)
-	dir, omitted := extracted(t, withStoredBase(t, v), view.ExtractOptions{})
-	wantLines(t, omitted, ".git/config", ".git/objects/info/alternates")
-	shellIn(t, dir, `test -z "$(git config --local --get-regexp '^remote' | grep -v '\.fetch ')"`)
-}
-
-func TestAForgedIndexIsOmitted(t *testing.T) {
-	for _, path := range []string{".git/hooks/abc", "../outside/abc", "/tmp/outside/a", "a/.GIT./config"} {
-		v := changedCopy(t, "git init -q --template=", "hook placeholder-14; git add .")
-		index, err := os.ReadFile(v.path + "/.git/index")
-		check(t, err)
-		index = bytes.Replace(index[:len(index)-sha1.Size], []byte("placeholder-14"), []byte(path), 1)
-		sum := sha1.Sum(index)
-		check(t, os.WriteFile(v.path+"/.git/index", append(index, sum[:]...), 0o644))
-		shellIn(t, v.path, "git ls-files | grep -Fx "+path)
-		v.save()
-		_, omitted := extracted(t, withStoredBase(t, v), view.ExtractOptions{})
-		wantLines(t, omitted, ".git/config", ".git/index")
 	}
 }
 

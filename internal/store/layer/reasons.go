@@ -18,6 +18,4 @@ const (
 	TooSparse    Reason = "its holes are too large"
 	Damaged      Reason = format.Damaged
 	Refused      Reason = "the filesystem has refused to create it"
-	GitSettings  Reason = "Git's settings can run commands; a file with only the remotes and branches has replaced it"
-	GitIndex     Reason = "this index may make Git write outside the work tree; `git reset` creates a new one"
 )

@@ -39,8 +39,8 @@ var errRefused = errors.New(string(layer.Refused))
 // It omits what is damaged, and never writes the version of a lower layer in its place. For a damaged listing, the
 // omission names the path of the directory, although some of its entries may be there.
 //
-// Unless o.Verbatim is set, it omits what [Export] does, but keeps the harmless part of each .git: see
-// extract_git.go. It never writes owners, extended attributes, the bits setuid and setgid, FIFOs or sockets.
+// Unless o.Verbatim is set, it omits what [Export] does, so that the result contains no Git repository.
+// It never writes owners, extended attributes, the bits setuid and setgid, FIFOs or sockets.
 //
 // Errors: ErrDamaged if the root of c.Changes is, or a tree is not valid; ErrTooLarge; and those of the chunks and of
 // the target.
@@ -157,8 +157,24 @@ func (x *extractor) refusal(e *format.Entry) (layer.Reason, error) {
 		return layer.UnsafeName, nil
 	case e.Is(format.TypeSymlink) && !staysInside(e):
 		return layer.UnsafeLink, nil
+	case inGit(e.Name()):
+		return layer.GitDirectory, nil
 	}
-	return x.gitRefusal(e)
+	return gitFileRefusal(e)
+}
+
+// gitFileRefusal returns a reason if Git could take e for a part of a repository.
+func gitFileRefusal(e *format.Entry) (_ layer.Reason, err error) {
+	var start []byte
+	if e.Size > 0 && e.Link == 0 && needsInspection(e) {
+		if start, err = inspect(e); err != nil {
+			return "", err
+		}
+	}
+	if isGitFile(e, start) {
+		return layer.GitFile, nil
+	}
+	return "", nil
 }
 
 func (x *extractor) write(e *format.Entry) error {
