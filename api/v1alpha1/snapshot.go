@@ -60,9 +60,11 @@ func (s *MountSnapshot) ReadyCondition() metav1.Condition {
 	return metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
 }
 
-// HasRestoredStatus reports whether the status was written for another object. It then says nothing about this one.
+// HasRestoredStatus reports whether the status was written for another object, or names another object's directory. It
+// then says nothing about this one.
 func (s *MountSnapshot) HasRestoredStatus() bool {
-	return s.Status.ObjectUID != "" && s.Status.ObjectUID != s.UID
+	namesOtherUID := s.Status.ObjectUID != "" && s.Status.ObjectUID != s.UID
+	return namesOtherUID || isForeignStoreID(s.Status.StoreID, RetainedSnapshot, s.Name, s.Spec.Access)
 }
 
 // Done reports whether the snapshot is stored or has failed.

@@ -73,9 +73,11 @@ func (w *Workspace) ReadyCondition() metav1.Condition {
 	return currentReady(w.Status.Conditions, w.Generation)
 }
 
-// HasRestoredStatus reports whether the status was written for another object. It then says nothing about this one.
+// HasRestoredStatus reports whether the status was written for another object, or names another object's directory. It
+// then says nothing about this one.
 func (w *Workspace) HasRestoredStatus() bool {
-	return w.Status.ObjectUID != "" && w.Status.ObjectUID != w.UID
+	namesOtherUID := w.Status.ObjectUID != "" && w.Status.ObjectUID != w.UID
+	return namesOtherUID || isForeignStoreID(w.Status.StoreID, RetainedWorkspace, w.Name, w.Spec.Access)
 }
 
 // Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.

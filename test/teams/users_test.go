@@ -55,6 +55,10 @@ type fleet struct {
 	proxied *cluster // has only a configuration
 	metrics []string // the controllers' addresses
 
+	workspaceController user
+	startWorkspaces     func(*testing.T)
+	stopWorkspaces      func()
+
 	mu       sync.Mutex // guards requests
 	requests []string   // without watches
 }
@@ -64,6 +68,7 @@ type fleet struct {
 //soak:also controller
 func TestManyUsers(t *testing.T) {
 	f := newFleet(t)
+	t.Run("the workspace controller's token takes no data", f.stolenToken)
 	t.Run("a listing has one user's workspaces", f.listsByUser)
 	t.Run("a grant sets the TTL", f.grantSetsTTL)
 	t.Run("a user's names cannot be taken", f.namesCannotBeTaken)
@@ -105,7 +110,13 @@ func newFleet(t *testing.T) *fleet {
 	f.metrics = []string{"127.0.0.1:" + ports.Reserve(t), "127.0.0.1:" + ports.Reserve(t)}
 	f.stop()
 	t.Cleanup(f.proxied.start(t, f.controller, "--metrics-listen="+f.metrics[0]))
-	t.Cleanup(f.proxied.start(t, deployments.Items[0].Spec.Template.Spec, "--metrics-listen="+f.metrics[1], "--root="+f.root, "--exports-service="))
+	pod := deployments.Items[0].Spec.Template.Spec
+	f.workspaceController = user{"system:serviceaccount:" + system + ":" + pod.ServiceAccountName, "system:serviceaccounts"}
+	f.startWorkspaces = func(t *testing.T) {
+		f.stopWorkspaces = f.proxied.start(t, pod, "--metrics-listen="+f.metrics[1], "--root="+f.root, "--exports-service=")
+	}
+	f.startWorkspaces(t)
+	t.Cleanup(func() { f.stopWorkspaces() })
 	return f
 }
 

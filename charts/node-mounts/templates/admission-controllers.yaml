@@ -108,12 +108,8 @@ spec:
     resourceRules:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
-        operations: [UPDATE]
+        operations: [UPDATE, DELETE]
         resources: [workspaces, mountsnapshots]
-      - apiGroups: [mounts.datalayer.io]
-        apiVersions: ["*"]
-        operations: [DELETE]
-        resources: [workspaces]
   matchConditions:
     - name: comes-from-the-workspace-controller
       expression: request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }}
@@ -126,10 +122,10 @@ spec:
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
     - expression: >-
-        request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) ||
+        request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) || has(dyn(oldObject).spec.ttlSeconds) ||
         has(dyn(oldObject).spec.fork) || dyn(oldObject).spec.?temporary.orValue(false)
       reason: Forbidden
-      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary: this request needs another account"
+      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&

@@ -62,6 +62,15 @@ spec:
         size(bytes("%s".format([dyn(object).metadata]))) <= 8192)
       reason: Forbidden
       message: "only the workspace controller of node-mounts changes a RetainedData: set only its annotation mounts.datalayer.io/purge"
+    # These fields decide who may purge. The controller ignores a request unless they match the store, so it is enough that
+    # they cannot be forged for the request and corrected afterwards.
+    - expression: >-
+        !variables.updates ||
+        (["kind", "namespace", "namespaceUID", "name", "storeID", "owner"].all(f, dyn(object).data[?f] == variables.data[?f]) &&
+        (dyn(object).data.reason == "Unreadable") == (variables.data.reason == "Unreadable") &&
+        (variables.data.namespace == request.namespace && dyn(object).data.reason in ["Deleted", "ObjectMissing"]) == variables.isOfThisNamespace)
+      reason: Forbidden
+      message: "a RetainedData cannot change whose data it shows: the workspace controller of node-mounts replaces one that is outdated"
     - expression: >-
         !variables.changesPurge || variables.mayManageAll ||
         (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))

@@ -35,7 +35,16 @@ func PrefixOf(id string) string {
 // NewID returns the ID of the directory that an object gets unless it adopts one. It is the same after a crash.
 func NewID(o client.Object) string {
 	digest := sha256.Sum256([]byte(o.GetUID()))
-	return fmt.Sprintf("%s%x", IDPrefix(KindOf(o), o.GetName()), digest[:8])
+	kind := KindOf(o)
+	suffix := v1alpha1.StoreIDSuffix(v1alpha1.RetainedKind(kind), o.GetName(), accessOf(o))
+	return fmt.Sprintf("%s%x%s", IDPrefix(kind, o.GetName()), digest[:8], suffix)
+}
+
+func accessOf(o client.Object) v1alpha1.Access {
+	if s, isSummary := o.(*Summary); isSummary {
+		return s.Owner.Access()
+	}
+	return access.Of(o)
 }
 
 // KindOf returns the kind of a Workspace, a MountSnapshot, or the [Summary] of one.

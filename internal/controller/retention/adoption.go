@@ -111,5 +111,8 @@ func (r *Reconciler) Reclaim(ctx context.Context, o client.Object, head records.
 	if err := r.CheckAdoption(ctx, o, dir, namespace); err != nil {
 		return records.Record{}, err
 	}
+	if err := CheckPolicy(o, dir); err != nil {
+		return records.Record{}, err
+	}
 	return r.Adopt(ctx, o, dir, namespace)
 }

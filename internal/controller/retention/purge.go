@@ -116,6 +116,8 @@ func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) erro
 	switch {
 	case dir.State == catalog.Absent:
 		return r.purgeLost(ctx, o, dir)
+	case !isPurgedWith(o, dir):
+		return nil
 	case isRequested:
 		return r.Purge(ctx, dir)
 	}
@@ -125,6 +127,17 @@ func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) erro
 	marked := dir.Head
 	marked.DeletedAt = r.Clock.Now().UTC()
 	return r.commit(ctx, &dir, marked, "recording the deletion")
+}
+
+// isPurgedWith reports whether the store agrees that the deletion of an object purges a directory. A forged status could
+// name the retained data of an earlier object with the same name and user.
+func isPurgedWith(o client.Object, dir catalog.Directory) bool {
+	stored := dir.Head.Object
+	if lacksRecord := stored.UID == ""; lacksRecord {
+		return v1alpha1.PurgeRequested(o) || dir.ID == catalog.NewID(o)
+	}
+	isAllowed := v1alpha1.PurgeRequested(o) || stored.Temporary
+	return isAllowed && CheckPolicy(o, dir) == nil
 }
 
 // purgeLost commits a tombstone in place of a workspace's lost directory. Without one, a node would keep its copy for ever.

@@ -129,13 +129,15 @@ func (f facts) currentRetainedData() *v1alpha1.RetainedData {
 }
 
 // showsSameData reports whether a request that was made on one version of a RetainedData may apply to another. Admission
-// has checked the request against the owner.
+// has checked the request against these fields, and lets no account change them: keep admission-retained.yaml in step.
 func showsSameData(a, b *v1alpha1.RetainedData) bool {
 	isSameObject := client.ObjectKeyFromObject(a) == client.ObjectKeyFromObject(b)
 	isSameOwner := a.Data.Owner == b.Data.Owner && a.Data.NamespaceUID == b.Data.NamespaceUID
+	isSameSource := a.Data.Kind == b.Data.Kind && a.Data.Name == b.Data.Name && a.Data.Namespace == b.Data.Namespace && a.Data.StoreID == b.Data.StoreID
+	isEquallyOwned := a.IsInOwnNamespace() == b.IsInOwnNamespace()
 	// A request to purge damaged data must not outlast its repair.
 	isEquallyReadable := (a.Data.Reason == v1alpha1.RetainedUnreadable) == (b.Data.Reason == v1alpha1.RetainedUnreadable)
-	return isSameObject && isSameOwner && isEquallyReadable
+	return isSameObject && isSameOwner && isSameSource && isEquallyOwned && isEquallyReadable
 }
 
 // writeRetainedData creates or updates the desired RetainedData, and deletes all others with their requests. If one of

@@ -32,13 +32,15 @@ func (r *Reconciler) createDirectory(ctx context.Context, s *v1alpha1.MountSnaps
 	return room, err
 }
 
-// purgeIfFailed deletes what a snapshot that has failed may have written.
+// purgeIfFailed deletes what a snapshot that has failed may have written. Complete content stays until the snapshot is
+// deleted, because the failure in the status may be forged.
 func (r *Reconciler) purgeIfFailed(ctx context.Context, s *v1alpha1.MountSnapshot) error {
 	if s.Status.Digest != "" || s.Status.StoreID == "" {
 		return nil
 	}
 	dir, err := r.Read(ctx, s.Namespace, s.Status.StoreID)
-	if err != nil || !dir.BelongsTo(s) || dir.Head.Object.Adopted {
+	mayBeComplete := dir.State == catalog.Filled || dir.State == catalog.Unreadable
+	if err != nil || !dir.BelongsTo(s) || mayBeComplete {
 		return err
 	}
 	return r.Retention.Purge(ctx, dir)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -116,7 +117,8 @@ func (r *reconciler) readOrRecreate(ctx context.Context, w *v1alpha1.Workspace) 
 	case dir.State != catalog.Empty && dir.State != catalog.Filled:
 		head, err = catalog.ReadHead(ctx, r.SeriesOf(w)) // which explains what is wrong
 	}
-	lacksSnapshot := w.Status.Snapshot.Ref != "" && !head.IsFork() && !head.Snapshot.Exists()
+	isRecordedBase := w.Status.Snapshot.Ref != "" && w.Status.Snapshot.Ref == head.Object.Origin.Snapshot
+	lacksSnapshot := isRecordedBase && !head.IsFork() && !head.Snapshot.Exists()
 	if err != nil || !lacksSnapshot {
 		return head, err
 	}
@@ -142,7 +144,7 @@ func (r *reconciler) recreate(ctx context.Context, w *v1alpha1.Workspace, dir ca
 		first.Object.Parent, err = r.findPin(ctx, w)
 		first.Object.Origin.Fork = first.Object.Parent.CheckpointRef // the start of a fork of a fork is lost
 	case w.Status.Snapshot.Ref != "":
-		_, _, err = r.readBaseSnapshot(ctx, w)
+		err = r.checkBaseSnapshot(ctx, w)
 	}
 	if problem, isProblem := errors.AsType[*access.Problem](err); isProblem && problem.Reason == v1alpha1.ReasonWorkspaceRefused {
 		problem.Message = fmt.Sprintf("the store was replaced, and %s: copy the files out of any Pod that still mounts the workspace, and then purge it with `node-mounts delete`", problem.Message)
@@ -151,6 +153,30 @@ func (r *reconciler) recreate(ctx context.Context, w *v1alpha1.Workspace, dir ca
 		return records.Record{}, err
 	}
 	return r.Create(ctx, dir, first)
+}
+
+// checkBaseSnapshot returns a problem unless the snapshot in a workspace's status is stored, and the workspace's user may
+// read it. The status may be forged, so the snapshot's name and owner come from the store.
+func (r *reconciler) checkBaseSnapshot(ctx context.Context, w *v1alpha1.Workspace) error {
+	_, head, err := r.readBaseSnapshot(ctx, w)
+	if err != nil {
+		return err
+	}
+	if head.Object.Kind != records.KindSnapshot || !strings.HasPrefix(w.Status.Snapshot.Ref, head.Object.Name+"@") {
+		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "status.snapshot names the data of another object")
+	}
+	owner := catalog.Directory{Head: head}.Owner()
+	if owner.Is(w.Spec.Access) {
+		return nil
+	}
+	allowed, err := r.authorize(ctx, w)
+	if err != nil {
+		return err
+	}
+	shared := w.DeepCopy()
+	shared.Status.Snapshot.Shared = true
+	_, err = allowed.decide(shared, grant.MinSize, 0)
+	return err
 }
 
 // findPin returns the checkpoint that a fork's restored parent keeps for it, or a problem if there is none.

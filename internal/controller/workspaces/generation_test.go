@@ -25,6 +25,7 @@ func testGenerations(t *testing.T, api client.WithWatch) {
 		"pending requests are aborted":                        restoredRequestsAreAborted,
 		"a missing directory is created only for its content": missingOneIsRecreated,
 		"a base snapshot must be in the backup":               baseSnapshotIsLinkedAgain,
+		"a forged base snapshot is not linked":                forgedBaseIsNotLinked,
 		"a fork needs its pin":                                forkNeedsRestoredPin,
 		"retained data admits the nodes too":                  retainedDataEntersGeneration,
 		"purged data does not displace its successor":         successorIsAdopted,
@@ -189,6 +190,24 @@ func baseSnapshotIsLinkedAgain(f *workspaces) {
 	prepare()
 	f.must(os.RemoveAll(f.dir(s)))
 	f.expectStranded(w, "snapshot "+s.Name)
+}
+
+func forgedBaseIsNotLinked(f *workspaces) {
+	f.user = author("ada")
+	adas := f.filled("16Mi")
+	f.user = author("bob")
+	intact, lost := f.filled("16Mi"), f.mountedWith("file")
+	f.sync(intact)
+	f.lose(lost)
+	for _, w := range []*v1alpha1.Workspace{intact, lost} {
+		w.Status.Snapshot.Ref = adas.Ref() + "@" + f.head(adas).Newest().Root.String()
+		f.must(f.api.Status().Update(f.Context(), w))
+	}
+	f.settings.Generation++
+	if f.sync(intact); f.head(intact).Snapshot.Exists() {
+		f.Errorf("Bob's workspace contains Ada's files: %+v", f.head(intact))
+	}
+	f.expectStranded(lost, "the data of another object")
 }
 
 // expectStranded checks that a workspace's copy stays on its node until the user purges it.

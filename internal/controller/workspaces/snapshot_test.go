@@ -173,7 +173,9 @@ func statusIsInvalid(f *workspaces) {
 	f.changeHead(w, func(head *records.Record) { head.Base.Source = "https://example.org/{app}" })
 	s := f.snapshotOf(w, "")
 	f.expect(s, failed, "status.base.git.url")
-	f.expectNothingLeft(s)
+	if head := f.head(s); !head.Newest().Exists() {
+		f.Errorf("a status has caused the purge of complete content: %+v", head)
+	}
 }
 
 func slowSnapshot(f *workspaces) {
