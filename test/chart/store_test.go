@@ -61,9 +61,10 @@ func TestTheChartAndTheAgentAcceptTheSameURLs(t *testing.T) {
 
 func TestAStoreProxyThatCannotWorkIsRefused(t *testing.T) {
 	t.Parallel()
+	id := fmt.Sprint(*storePods(t, must(t, inABucket))[0].Spec.InitContainers[0].SecurityContext.RunAsUser)
 	for values, want := range map[string]string{
 		"store.healthPort: 9808":             "store.healthPort is also",
-		`kinds.git.user: "7:61001"`:          "the ID 61001",
+		`kinds.git.user: "7:` + id + `"`:     "the ID " + id,
 		`store: {url: "", secretName: keys}`: "store.secretName requires store.url",
 	} {
 		_, err := render(t, inABucket, values)
@@ -80,7 +81,7 @@ func TestOnlyTheUnprivilegedStoreProxyGetsTheCredentials(t *testing.T) {
 	for _, p := range storePods(t, r) {
 		proxy := p.Spec.InitContainers[0]
 		rights := proxy.SecurityContext
-		if *rights.RunAsUser != 61001 || *rights.AllowPrivilegeEscalation || !slices.Contains(rights.Capabilities.Drop, "ALL") {
+		if *rights.RunAsUser <= 60000 || *rights.AllowPrivilegeEscalation || !slices.Contains(rights.Capabilities.Drop, "ALL") {
 			t.Errorf("the store proxy runs with %v", rights)
 		}
 		for _, m := range proxy.VolumeMounts {

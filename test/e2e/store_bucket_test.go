@@ -187,3 +187,44 @@ func (w *world) wantStoreVerified(t *testing.T, places ...string) {
 		}
 	}
 }
+
+// attackProcesses prints a line for each process outside its own container: whether it can be read or signaled, and its
+// program. The kernel requires at least as much for ptrace as for reading the link to a process's root.
+const attackProcesses = `own=$(cat /proc/self/cgroup)
+for process in /proc/[0-9]*; do
+	cgroup=$(cat $process/cgroup) && [ "$cgroup" != "$own" ] || continue
+	result=denied
+	if kill -0 ${process#/proc/} || [ -d $process/root/ ] || (: <$process/environ) || (: <$process/mem); then result=reached; fi
+	if [ -r $process/root/run/secrets/kubernetes.io/serviceaccount/token ]; then result=token; fi
+	echo $result $(tr '\0' ' ' <$process/cmdline)
+done`
+
+// proxyReachesNoOtherProcess attacks from the store proxies of the node agents, which see all processes of their nodes.
+func proxyReachesNoOtherProcess(t *testing.T, c twoNodes) {
+	var fromProxies, fromControl string
+	for _, w := range []*cowWorld{c.first, c.second} {
+		ctx := within(t, 2*time.Minute)
+		agent := w.agentPod(ctx, t)
+		attack := func(container string, wrapper ...string) string {
+			out, stderr, code, err := w.Exec(ctx, system, agent.Name, container, append(wrapper, "sh", "-c", attackProcesses), nil)
+			if err != nil || code != 0 {
+				t.Fatalf("the attack from %s exits with %d, %v: %s", container, code, err, stderr)
+			}
+			return out
+		}
+		fromProxies += attack(proxyContainer)
+		fromControl += attack("driver", "chroot", "--userspec=61001:61001", "/")
+	}
+	const workspaceController = " /usr/local/bin/node-mounts-controller workspaces"
+	if !strings.Contains(fromControl, "token"+workspaceController) {
+		t.Errorf("the attack fails even with the workspace controller's UID:\n%s", fromControl)
+	}
+	if !strings.Contains(fromProxies, workspaceController) {
+		t.Errorf("no proxy has attacked the workspace controller:\n%s", fromProxies)
+	}
+	for line := range strings.Lines(fromProxies) {
+		if !strings.HasPrefix(line, "denied") {
+			t.Errorf("the store proxy's attack succeeds: %s", line)
+		}
+	}
+}

@@ -44,6 +44,7 @@ func TestTwoNodes(t *testing.T) {
 	c.values = append(c.values, "kinds.image.enabled=true", "holders.linger=1s")
 	c.installWithBucket(t, bucket)
 	run := c.runner(t)
+	run("the store proxy reaches no other process", proxyReachesNoOtherProcess)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)

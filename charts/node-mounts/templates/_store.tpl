@@ -60,8 +60,9 @@ agent's configuration.
 {{- if semverCompare "<1.29.0-0" .Capabilities.KubeVersion.Version -}}
 {{- fail "store.url needs sidecar containers: use Kubernetes 1.29 or newer (helm template takes --kube-version)" -}}
 {{- end -}}
-{{- if regexMatch "(^|:)61001(:|$)" .Values.kinds.git.user -}}
-{{- fail "kinds.git.user has the ID 61001 of the store proxy, and so could use the store: choose another" -}}
+{{- $proxyID := include "node-mounts.agentProxyID" . -}}
+{{- if has $proxyID (splitList ":" .Values.kinds.git.user) -}}
+{{- fail (printf "kinds.git.user has the ID %s of the store proxy, and so could use the store: choose another" $proxyID) -}}
 {{- end -}}
 {{- if has (int $store.healthPort) (list (int .Values.agent.healthPort) 9404 9405 10250) -}}
 {{- fail "store.healthPort is also a port of the agent or of the workspace controller, whose Pods run the store proxy: choose another" -}}
@@ -134,15 +135,25 @@ azure.workload.identity/skip-containers: {{ join ";" . }}
 {{- end -}}
 
 {{- /*
+The UID and GID of the node agent's store proxy, from 60001 to 60999. Its Pod has hostPID, so it can read, trace and
+signal every process of the node with that UID. No other container may use it, not even that of another release.
+*/ -}}
+{{- define "node-mounts.agentProxyID" -}}
+{{- $checksum := print .Release.Namespace "/" .Release.Name | sha256sum | adler32sum -}}
+{{- mod $checksum 999 | add 60001 -}}
+{{- end -}}
+
+{{- /*
 The store proxy, as an item of initContainers. A sidecar starts before the container that uses it, and ends after it.
-It has no startup or readiness probe, because revocations must not depend on the bucket.
+It has no startup or readiness probe, because revocations must not depend on the bucket. Takes `list . UID`.
 */ -}}
 {{- define "node-mounts.storeProxy" -}}
-{{- $store := .Values.store -}}
+{{- $root := first . -}}
+{{- $store := $root.Values.store -}}
 - name: store-proxy
   restartPolicy: Always
-  image: {{ include "node-mounts.image" . | quote }}
-  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  image: {{ include "node-mounts.image" $root | quote }}
+  imagePullPolicy: {{ $root.Values.image.pullPolicy }}
   terminationMessagePolicy: FallbackToLogsOnError
   command: [/usr/local/bin/node-mounts-store]
   args:
@@ -161,10 +172,9 @@ It has no startup or readiness probe, because revocations must not depend on the
     {{- toYaml . | nindent 4 }}
   {{- end }}
   securityContext:
-    # Neither git (61000) nor a usual tenant has these IDs, so none of their processes can inspect this one.
     runAsNonRoot: true
-    runAsUser: 61001
-    runAsGroup: 61001
+    runAsUser: {{ last . }}
+    runAsGroup: {{ last . }}
     allowPrivilegeEscalation: false
     readOnlyRootFilesystem: true
     capabilities:

@@ -50,7 +50,7 @@ spec:
       terminationGracePeriodSeconds: {{ add .Values.agent.graceSeconds 10 }}
       {{- if .Values.store.url }}
       initContainers:
-        {{- include "node-mounts.storeProxy" . | nindent 8 }}
+        {{- include "node-mounts.storeProxy" (list . (include "node-mounts.agentProxyID" .)) | nindent 8 }}
       {{- end }}
       containers:
         - name: driver

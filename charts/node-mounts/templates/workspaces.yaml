@@ -52,7 +52,7 @@ spec:
           type: RuntimeDefault
       {{- if .Values.store.url }}
       initContainers:
-        {{- include "node-mounts.storeProxy" . | nindent 8 }}
+        {{- include "node-mounts.storeProxy" (list . 61001) | nindent 8 }}
       {{- end }}
       containers:
         - name: controller
