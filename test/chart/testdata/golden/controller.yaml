@@ -2061,12 +2061,8 @@ spec:
     resourceRules:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
-        operations: [UPDATE]
+        operations: [UPDATE, DELETE]
         resources: [workspaces, mountsnapshots]
-      - apiGroups: [mounts.datalayer.io]
-        apiVersions: ["*"]
-        operations: [DELETE]
-        resources: [workspaces]
   matchConditions:
     - name: comes-from-the-workspace-controller
       expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-workspaces"
@@ -2079,10 +2075,10 @@ spec:
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
     - expression: >-
-        request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) ||
+        request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) || has(dyn(oldObject).spec.ttlSeconds) ||
         has(dyn(oldObject).spec.fork) || dyn(oldObject).spec.?temporary.orValue(false)
       reason: Forbidden
-      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary: this request needs another account"
+      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
@@ -2607,6 +2603,15 @@ spec:
         size(bytes("%s".format([dyn(object).metadata]))) <= 8192)
       reason: Forbidden
       message: "only the workspace controller of node-mounts changes a RetainedData: set only its annotation mounts.datalayer.io/purge"
+    # These fields decide who may purge. The controller ignores a request unless they match the store, so it is enough that
+    # they cannot be forged for the request and corrected afterwards.
+    - expression: >-
+        !variables.updates ||
+        (["kind", "namespace", "namespaceUID", "name", "storeID", "owner"].all(f, dyn(object).data[?f] == variables.data[?f]) &&
+        (dyn(object).data.reason == "Unreadable") == (variables.data.reason == "Unreadable") &&
+        (variables.data.namespace == request.namespace && dyn(object).data.reason in ["Deleted", "ObjectMissing"]) == variables.isOfThisNamespace)
+      reason: Forbidden
+      message: "a RetainedData cannot change whose data it shows: the workspace controller of node-mounts replaces one that is outdated"
     - expression: >-
         !variables.changesPurge || variables.mayManageAll ||
         (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))

@@ -203,10 +203,9 @@ spec:
 # +            - name: GOMEMLIMIT
 # +              value: "201326592"
 # +          securityContext:
-# +            # Neither git (61000) nor a usual tenant has these IDs, so none of their processes can inspect this one.
 # +            runAsNonRoot: true
-# +            runAsUser: 61001
-# +            runAsGroup: 61001
+# +            runAsUser: 60804
+# +            runAsGroup: 60804
 # +            allowPrivilegeEscalation: false
 # +            readOnlyRootFilesystem: true
 # +            capabilities:
@@ -364,7 +363,6 @@ spec:
 # +            - name: GOMEMLIMIT
 # +              value: "201326592"
 # +          securityContext:
-# +            # Neither git (61000) nor a usual tenant has these IDs, so none of their processes can inspect this one.
 # +            runAsNonRoot: true
 # +            runAsUser: 61001
 # +            runAsGroup: 61001
