@@ -222,9 +222,16 @@ func ownership(t *testing.T, o collection) {
 		{user{}, "", ""},
 		{serviceAccount("kube-system", "generic-garbage-collector", ""), "", ""},
 	}
-	if o.resource == "mountsnapshots" || o.resource == "mountexports" {
-		for _, name := range []string{"adas", "hubs"} {
-			verdict(t, o.tryDelete(t, serviceAccount(namespace, fullname+"-workspaces", ""), name), "")
+	if o.resource == "mountsnapshots" {
+		o.add(t, member("ada"), "expiring", o.spec("ada", "ada", fields{"ttlSeconds": 60}))
+		verdict(t, o.tryDelete(t, workspaceController(), "expiring"), "")
+	}
+	for _, name := range []string{"adas", "hubs"} {
+		switch o.resource {
+		case "mountsnapshots":
+			verdict(t, o.tryDelete(t, workspaceController(), name), "a MountSnapshot that has spec.ttlSeconds")
+		case "mountexports":
+			verdict(t, o.tryDelete(t, workspaceController(), name), "")
 		}
 	}
 	for i, c := range cases {
