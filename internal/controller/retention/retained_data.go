@@ -137,7 +137,8 @@ func showsSameData(a, b *v1alpha1.RetainedData) bool {
 	isEquallyOwned := a.IsInOwnNamespace() == b.IsInOwnNamespace()
 	// A request to purge damaged data must not outlast its repair.
 	isEquallyReadable := (a.Data.Reason == v1alpha1.RetainedUnreadable) == (b.Data.Reason == v1alpha1.RetainedUnreadable)
-	return isSameObject && isSameOwner && isSameSource && isEquallyOwned && isEquallyReadable
+	isSameState := isEquallyOwned && isEquallyReadable
+	return isSameObject && isSameOwner && isSameSource && isSameState
 }
 
 // writeRetainedData creates or updates the desired RetainedData, and deletes all others with their requests. If one of
