@@ -10,6 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
@@ -166,7 +167,7 @@ func (r *reconciler) checkBaseSnapshot(ctx context.Context, w *v1alpha1.Workspac
 		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "status.snapshot names the data of another object")
 	}
 	owner := catalog.Directory{Head: head}.Owner()
-	if owner.Is(w.Spec.Access) {
+	if policy.IsSameOwner(w.Spec.Access, owner.Access()) {
 		return nil
 	}
 	allowed, err := r.authorize(ctx, w)
