@@ -46,9 +46,10 @@ func (s *Summary) count(why cause) {
 const (
 	maxRuleBytes = 1 << 20
 	maxRuleLines = 20_000
-	// maxMatching limits the sum, over all paths, of the length of the path times that of its rules. It allows for
-	// millions of paths with the rules of an ordinary project.
-	maxMatching = 1 << 38
+	// maxCallSteps limits one call of the matcher to seconds, and thus how long a walk outlasts its request. See ruleCost.
+	maxCallSteps = 1 << 30
+	// maxSteps limits all calls together. It allows for about a million paths with the rules of an ordinary project.
+	maxSteps = 1 << 36
 )
 
 // rules is a Filter for one base. It reads a .gitignore when a walk first enters its directory.
@@ -56,21 +57,23 @@ type rules struct {
 	filter  Filter
 	root    scope
 	matcher *gitignore.Matcher
-	// loaded has the size of each .gitignore in matcher, by the path of its directory.
-	loaded                 map[string]int64
-	bytes, lines, matching int64
+	// loaded holds the cost of each .gitignore in matcher, by the path of its directory.
+	loaded map[string]ruleCost
+	// selection is the cost of comparing a path with all those directories, to find the rules that apply.
+	selection           ruleCost
+	bytes, lines, steps int64
 }
 
 // scope is what the rules know about the path of a directory.
 type scope struct {
 	cause cause
 	base  *view.Node // the directory of the base with this path, or nil
-	// ruleBytes is the size of the .gitignore files that apply in it.
-	ruleBytes int64
+	// cost is that of the .gitignore files that apply in it.
+	cost ruleCost
 }
 
 func newRules(ctx context.Context, base *view.View, f Filter) (*rules, error) {
-	r := &rules{filter: f, matcher: gitignore.New(""), loaded: map[string]int64{}}
+	r := &rules{filter: f, matcher: gitignore.New(""), loaded: map[string]ruleCost{}}
 	if f == Everything {
 		return r, nil
 	}
@@ -80,8 +83,8 @@ func newRules(ctx context.Context, base *view.View, f Filter) (*rules, error) {
 
 // load adds the rules of the base's .gitignore in a directory. Like Git, it does not follow a symlink of that name.
 func (r *rules) load(ctx context.Context, s *scope) error {
-	if size, isLoaded := r.loaded[s.base.Path]; isLoaded {
-		s.ruleBytes += size
+	if cost, isLoaded := r.loaded[s.base.Path]; isLoaded {
+		s.cost = s.cost.plus(cost)
 		return nil
 	}
 	file, err := s.base.Child(ctx, ".gitignore")
@@ -95,19 +98,33 @@ func (r *rules) load(ctx context.Context, s *scope) error {
 	if err := file.Stream(ctx, &content); err != nil {
 		return err
 	}
-	r.bytes += file.Size
+	r.bytes += file.Size + int64(len(s.base.Path))
 	r.lines += 1 + int64(bytes.Count(content.Bytes(), []byte("\n")))
 	if r.lines > maxRuleLines {
 		return errTooManyRules()
 	}
+	cost := costOf(content.Bytes())
+	if err := r.spend(ctx, cost.toParse()); err != nil {
+		return err
+	}
 	r.matcher.AddPatterns(content.Bytes(), s.base.Path)
-	r.loaded[s.base.Path] = file.Size
-	s.ruleBytes += file.Size
+	r.loaded[s.base.Path] = cost
+	r.selection.literal += depthOf(s.base.Path)
+	s.cost = s.cost.plus(cost)
 	return nil
 }
 
+// spend returns an error unless the matcher may be called for that many steps.
+func (r *rules) spend(ctx context.Context, steps int64) error {
+	r.steps += steps
+	if steps > maxCallSteps || r.steps > maxSteps {
+		return errTooManyRules()
+	}
+	return context.Cause(ctx)
+}
+
 func errTooManyRules() error {
-	return fmt.Errorf("%w for the base's .gitignore files, or those have too many rules: include the ignored files", layer.ErrTooLarge)
+	return fmt.Errorf("%w for the base's .gitignore files, or their rules are too many or too complex: include the ignored files", layer.ErrTooLarge)
 }
 
 // judge returns what the rules say about a path in the directory s. The path of a directory ends with a slash.
@@ -120,19 +137,18 @@ func (r *rules) judge(ctx context.Context, s scope, entry string) (cause, error)
 	case s.cause != notLeftOut: // no rule includes a file again if its directory is ignored
 		return s.cause, nil
 	}
-	r.matching += s.ruleBytes * int64(len(entry))
-	if r.matching > maxMatching {
-		return notLeftOut, errTooManyRules()
+	if err := r.spend(ctx, s.cost.plus(r.selection).toMatch(entry)); err != nil {
+		return notLeftOut, err
 	}
 	if r.matcher.Match(entry) {
-		return ignored, context.Cause(ctx)
+		return ignored, nil
 	}
-	return notLeftOut, context.Cause(ctx)
+	return notLeftOut, nil
 }
 
 // enter returns the scope of a subdirectory of parent.
 func (r *rules) enter(ctx context.Context, parent scope, dir string) (s scope, err error) {
-	s.ruleBytes = parent.ruleBytes
+	s.cost = parent.cost
 	s.cause, err = r.judge(ctx, parent, dir+"/")
 	if err != nil || parent.base == nil || s.cause == inGit {
 		return s, err

@@ -109,7 +109,7 @@ func TestTheFilterAgreesWithGitStatus(t *testing.T) {
 }
 
 func TestTooManyRulesAreRefusedWithTheWayOut(t *testing.T) {
-	for _, rules := range []string{strings.Repeat("a\n", 30_000), strings.Repeat("a", 2<<20)} {
+	for _, rules := range []string{strings.Repeat("a\n", 30_000), strings.Repeat("a", 2<<20), "*[" + strings.Repeat("[:", 20_000) + "x]"} {
 		base := save(t, files{".gitignore": rules}.create(t))
 		v := openView(t, files{"new": ""}.create(t), &base)
 		_, err := diff.Changes(t.Context(), v.Base(), v, diff.WithoutIgnored, func(view.Change) error { return nil })

@@ -161,7 +161,22 @@ func (p *patcher) refusal(ctx context.Context, e edit) (layer.Reason, error) {
 	case p.isObstructed(e.path):
 		return Obstructed, nil
 	}
+	// A file that is omitted after its inspection counts too. Otherwise each of its hard links would be read for free.
+	if e.after.IsJudgedByContent() {
+		if err := p.countContent(e.after); err != nil {
+			return "", err
+		}
+	}
 	return e.after.Refusal(ctx)
+}
+
+// countContent counts a file that is about to be read.
+func (p *patcher) countContent(n *view.Node) error {
+	p.contentBytes += sizeOf(n)
+	if p.contentBytes > maxPatchBytes {
+		return fmt.Errorf("%w for a patch: at %.100q, their files have more than %d MiB", layer.ErrTooLarge, n.Path, maxPatchBytes>>20)
+	}
+	return nil
 }
 
 // isObstructed reports whether something remains at a path, beneath it, or in the place of one of its directories. Git
@@ -253,9 +268,8 @@ func (p *patcher) verify(ctx context.Context, e edit) error {
 		return nil
 	}
 	for _, n := range e.nodes() {
-		p.contentBytes += sizeOf(n)
-		if p.contentBytes > maxPatchBytes {
-			return fmt.Errorf("%w for a patch: at %.100q, their files have more than %d MiB", layer.ErrTooLarge, e.path, maxPatchBytes>>20)
+		if err := p.countContent(n); err != nil {
+			return err
 		}
 		if err := writeContent(ctx, io.Discard, n); err != nil {
 			return err

@@ -202,3 +202,16 @@ func TestAPatchThatGitWouldRefuseForItsSizeIsNotBegun(t *testing.T) {
 		t.Errorf("the patch returned %v after %d bytes", err, out.Len())
 	}
 }
+
+func TestTheHardLinksOfAnOmittedFileCountAgainstTheSizeOfAPatch(t *testing.T) {
+	dir := files{"config": "[core]\n"}.create(t)
+	check(t, os.Truncate(dir+"/config", 100<<20))
+	for _, name := range []string{"/a", "/b", "/c", "/d", "/e"} {
+		check(t, os.Mkdir(dir+name, 0o755))
+		check(t, os.Link(dir+"/config", dir+name+"/config"))
+	}
+	v := openView(t, dir, nil)
+	if _, err := diff.Patch(t.Context(), &strings.Builder{}, v.Base(), v, diff.Everything); !errors.Is(err, layer.ErrTooLarge) {
+		t.Errorf("got %v", err)
+	}
+}

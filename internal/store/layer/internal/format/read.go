@@ -151,6 +151,10 @@ func (l *Listing) leaveLeaf() {
 
 // NextIn returns the next entry of a directory, or nil after the last. It returns damage as an entry of TypeLost.
 func (r *Reader) NextIn(ctx context.Context, l *Listing) (*Entry, error) {
+	// One chunk can hold thousands of entries, for each of which the caller may work without reading another chunk.
+	if err := context.Cause(ctx); err != nil {
+		return nil, err
+	}
 	for !l.isDone {
 		if l.leaf == nil {
 			n, err := r.chunks.findLeaf(ctx, l.top, kindEntries, l.from)
