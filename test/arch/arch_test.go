@@ -227,6 +227,10 @@ func examples() []example {
 		{"there is no init", "internal/linux/mnt/a_test.go", true, "package mnt\nfunc init() {} // <-\n"},
 		{"there is no init", "internal/linux/mnt/a.go", false, "package mnt\ntype t int\nfunc (t) init() {}\n"},
 
+		{"trees are removed", "internal/node/agent/a.go", true, "package agent\nimport \"os\"\nfunc f() { os.RemoveAll(dir) } // <-\n"},
+		{"trees are removed", "internal/store/layer/a.go", true, "package layer\nfunc f() { root.RemoveAll(name) } // <-\n"},
+		{"trees are removed", "internal/node/agent/a.go", false, "package agent\nfunc f() { beneath.RemoveAll(dir, name) }\n"},
+
 		{"tests do not sleep", "internal/linux/mnt/a_test.go", true, "package mnt\nimport clock \"time\"\nfunc f() { clock.Sleep(1) } // <-\n"},
 		{"tests do not sleep", "internal/linux/mnt/a.go", false, "package mnt\nimport \"time\"\nfunc f() { time.Sleep(1) }\n"},
 

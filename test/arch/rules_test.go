@@ -40,6 +40,12 @@ func rules() []rule {
 			mountCalls,
 		},
 		{
+			"trees are removed only by internal/linux/beneath",
+			"os.RemoveAll and os.Root's hold a descriptor for each level, so a tenant's deep tree exhausts those of the process, and they cross mount points; " +
+				"use beneath.RemoveAll (exempt: internal/bridge/sandboxonly, which serves one mount and whose directory is flat)",
+			unboundedRemovals,
+		},
+		{
 			"Kubernetes libraries are imported only by the packages that call the API",
 			"the agent's logic must be testable without a cluster, and an API type in the core would force every test to build one",
 			kubernetes,
@@ -211,6 +217,20 @@ func mountCommands(s source) []string {
 			if ok && slices.Contains([]string{"mount", "umount"}, path.Base(strings.Trim(lit.Value, "\"`"))) {
 				found = append(found, fmt.Sprintf("%s: runs %s", s.at(call.Pos()), lit.Value))
 			}
+		}
+		return true
+	})
+	return found
+}
+
+// unboundedRemovals recognizes the standard library's functions by their single argument.
+func unboundedRemovals(s source) (found []string) {
+	if !s.isProduction() || s.in("internal/bridge/sandboxonly") {
+		return nil
+	}
+	ast.Inspect(s.file, func(n ast.Node) bool {
+		if call, isCall := n.(*ast.CallExpr); isCall && lastName(call) == "RemoveAll" && len(call.Args) == 1 {
+			found = append(found, s.at(call.Pos())+": RemoveAll")
 		}
 		return true
 	})

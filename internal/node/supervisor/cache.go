@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
@@ -76,7 +77,7 @@ func (s *service) createCache(name string, uid, gid int) error {
 			return err
 		}
 		// An earlier removal failed.
-		if err := removeAll(s.root, name); err != nil {
+		if err := beneath.RemoveAll(s.CacheRoot, name); err != nil {
 			return fmt.Errorf("%w: choose another name", err)
 		}
 		return s.root.Mkdir(name, 0o700)
@@ -90,7 +91,7 @@ func (s *service) createCache(name string, uid, gid int) error {
 // removeTempDir removes the temporary files in a kept cache. The next child does not need them, and may not
 // start for a long time.
 func (s *service) removeTempDir(req *startRequest) {
-	if err := thread.RunAsUser(req.UID, req.GID, func() error { return removeAll(s.root, req.CacheName+"/"+diskspace.TempDir) }); err != nil {
+	if err := thread.RunAsUser(req.UID, req.GID, func() error { return beneath.RemoveAll(s.CacheRoot, req.CacheName+"/"+diskspace.TempDir) }); err != nil {
 		s.Log.Warn("temporary files could not be removed", "cache", req.CacheName, "error", err)
 	}
 }
@@ -116,25 +117,10 @@ func (s *service) releaseCache(req *startRequest) {
 // removeCache removes a cache and frees its name. After a failure, the next child with that name or
 // the next supervisor instance retries.
 func (s *service) removeCache(name string, uid, gid int) {
-	if err := thread.RunAsUser(uid, gid, func() error { return removeAll(s.root, name) }); err != nil {
+	if err := thread.RunAsUser(uid, gid, func() error { return beneath.RemoveAll(s.CacheRoot, name) }); err != nil {
 		s.Log.Warn("a cache could not be removed", "cache", name, "error", err)
 	}
 	s.mu.Lock()
 	delete(s.caches, name)
 	s.mu.Unlock()
-}
-
-// removeAll is RemoveAll that also removes directories without owner permissions.
-func removeAll(root *os.Root, name string) error {
-	err := root.RemoveAll(name)
-	if !errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	_ = fs.WalkDir(root.FS(), name, func(path string, d fs.DirEntry, _ error) error {
-		if d != nil && d.IsDir() {
-			_ = root.Chmod(path, 0o700) // RemoveAll below reports any failure
-		}
-		return nil
-	})
-	return root.RemoveAll(name)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -90,7 +91,7 @@ func Open(cfg Config) (*Copies, error) {
 // would block its freeze.
 func (s *Copies) Start(restartSplices func(podUID string, dev mnt.Dev)) {
 	s.restartSplices = restartSplices
-	_ = os.RemoveAll(s.images.dir) // the next agent tries again
+	_ = beneath.RemoveAll(s.cfg.Root, keptImagesDir) // the next agent tries again
 	s.cfg.Disk.AddCache(&s.images)
 }
 

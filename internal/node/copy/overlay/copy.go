@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -115,7 +116,7 @@ func (c *Copy) adopt() {
 		// The base is no longer mounted, so the copy needs no holder.
 		rec.Holder = holder.Ref{}
 		// A power cut can keep a write and lose its ctime, by which the index finds changes.
-		_ = os.RemoveAll(c.join(indexDir))
+		_ = beneath.RemoveAll(c.path, indexDir)
 	}
 	c.record = rec
 	c.key = rec.Key

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
 // maxKeptImages limits the kept images, also of tiny workspaces on a large disk.
@@ -66,7 +68,7 @@ func moveImage(from, to string) error {
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(filepath.Join(to, indexDir)); err != nil {
+	if err := beneath.RemoveAll(to, indexDir); err != nil {
 		return err
 	}
 	_ = os.Rename(filepath.Join(from, indexDir), filepath.Join(to, indexDir)) // without it, the next save is full
@@ -134,7 +136,7 @@ func (k *keptImages) take(to directory, rec Record, version string) bool {
 func (k *keptImages) removeLocked(i int) {
 	dir := directory{path: filepath.Join(k.dir, k.entries[i].ID)}
 	_ = dir.removeImage()
-	_ = os.RemoveAll(dir.path)
+	_ = beneath.RemoveAll(k.dir, k.entries[i].ID)
 	k.entries = slices.Delete(k.entries, i, i+1)
 }
 

@@ -57,7 +57,7 @@ func (d directory) createInitLayer(fill func(dir, base string) error, base *bene
 		return nil, nil
 	}
 	dir := d.join(initLayerDir)
-	if err := os.RemoveAll(dir); err != nil {
+	if err := beneath.RemoveAll(d.path, initLayerDir); err != nil {
 		return nil, err
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil {

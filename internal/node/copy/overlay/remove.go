@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -153,8 +154,8 @@ func (c *Copy) discard(ctx context.Context) error {
 	c.previous = Record{}
 	c.copies.cfg.ReleaseLayers(c.name)
 	imageErr := c.newAllocation().Free(c.imageSize(), c.removeImage)
-	indexErr := os.RemoveAll(c.join(indexDir))
-	initLayerErr := os.RemoveAll(c.join(initLayerDir))
+	indexErr := beneath.RemoveAll(c.path, indexDir)
+	initLayerErr := beneath.RemoveAll(c.path, initLayerDir)
 	errs := []error{imageErr, indexErr, initLayerErr}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
 	const itself = "."

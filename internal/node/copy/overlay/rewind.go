@@ -3,8 +3,8 @@ package overlay
 import (
 	"context"
 	"fmt"
-	"os"
 
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 )
 
@@ -32,7 +32,7 @@ func (c *Copy) Replace(ctx context.Context, content Content) error {
 	if err := c.unmountAll(ctx); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(c.join(indexDir)); err != nil {
+	if err := beneath.RemoveAll(c.path, indexDir); err != nil {
 		return fmt.Errorf("removing the index of the old image: %w", err)
 	}
 	draft := &Draft{copy: c, lower: lowerLayers{Record: c.Record()}}

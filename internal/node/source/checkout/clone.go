@@ -2,6 +2,7 @@ package checkout
 
 import (
 	"context"
+	"errors"
 	"os"
 	"strings"
 	"time"
@@ -171,14 +172,21 @@ func (t *treeMeter) read(b byte) error {
 		t.size = 10*t.size + int64(b-'0')
 	}
 	if t.path > unix.PathMax || t.name > unix.NAME_MAX {
-		return newError(Invalid, "the repository has a path longer than 4095 bytes, or a name longer than 255, which Linux does not support")
+		return errPathTooLong()
 	}
 	return nil
+}
+
+func errPathTooLong() error {
+	return newError(Invalid, "the repository has a path longer than 4095 bytes, or a name longer than 255, which Linux does not support")
 }
 
 // checkUsage measures the job's disk usage and returns an error if the job must stop.
 func (j *job) checkUsage() error {
 	used, err := measure(j.dir("work"))
+	if errors.Is(err, unix.ENAMETOOLONG) { // no later check could measure it either
+		return errPathTooLong()
+	}
 	if err != nil {
 		return nil //nolint:nilerr // git changed the directory during the walk; the next check retries
 	}

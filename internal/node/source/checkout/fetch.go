@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
 // fullDepth is the depth at which git fetches all history (technical/shallow in its documentation). Passing it makes
@@ -29,7 +31,7 @@ func (j *job) fetchHistory(ctx context.Context) error {
 		git = j.gitFile
 		url = j.dir("work/all")
 		defer func() {
-			_ = j.asGitUser(func() error { return os.RemoveAll(url) }) // otherwise it is removed with the job
+			_ = j.asGitUser(func() error { return beneath.RemoveAll(j.dir("work"), "all") }) // otherwise it is removed with the job
 		}()
 		if err := j.asGitUser(func() error { return j.replaceRepository(url) }); err != nil {
 			return storageError("prepare the checkout", err)

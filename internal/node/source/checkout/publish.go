@@ -4,12 +4,12 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
@@ -99,7 +99,7 @@ func (j *job) sanitizeGitDir() error {
 			case "HEAD", "index", "objects", "packed-refs", "shallow":
 				continue
 			}
-			if err := os.RemoveAll(filepath.Join(git, f.Name())); err != nil {
+			if err := beneath.RemoveAll(git, f.Name()); err != nil {
 				return err
 			}
 		}
@@ -109,7 +109,7 @@ func (j *job) sanitizeGitDir() error {
 			}
 		}
 		// This directory can list alternates, which point to other object directories.
-		if err := os.RemoveAll(git + "/objects/info"); err != nil {
+		if err := beneath.RemoveAll(git, "objects/info"); err != nil {
 			return err
 		}
 		if err := os.Mkdir(git+"/refs", 0o755); err != nil {

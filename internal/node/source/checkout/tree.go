@@ -2,21 +2,60 @@ package checkout
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"syscall"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// walk calls visit for every entry below dir, parents first. It cannot escape dir, even if git
+// visitor is called with an entry and its directory.
+type visitor func(dir *os.Root, name string, stat *syscall.Stat_t) error
+
+// walk calls visit for every entry below top, parents first. It cannot escape top, even if git
 // creates symlinks concurrently. Entries that are deleted during the walk are skipped, and so is
 // the content of one for which visit returns fs.SkipDir.
-func walk(dir *os.Root, visit func(dir *os.Root, name string, stat *syscall.Stat_t) error) error {
+//
+// It takes a fixed number of descriptors, because a user chooses the depth of the tree.
+func walk(top *os.Root, visit visitor) error {
+	file, err := top.Open(".")
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	root, err := beneath.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", file.Fd()))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	w := walker{top: top, root: root, visit: visit}
+	defer w.closeCurrent()
+	return w.walk("")
+}
+
+// walker keeps one directory below the top open.
+type walker struct {
+	top   *os.Root
+	root  *beneath.Dir // is the top too, but resolves a whole path in one system call
+	visit visitor
+
+	current     *os.Root // may be nil
+	currentPath string
+}
+
+func (w *walker) walk(dirPath string) error {
+	dir, err := w.open(dirPath)
+	if err != nil {
+		return err
+	}
 	found, err := fs.ReadDir(dir.FS(), ".")
 	if err != nil {
 		return err
 	}
 	for _, entry := range found {
-		err := visitEntry(dir, entry, visit)
+		err := w.visitEntry(dirPath, entry)
 		skipped := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.SkipDir)
 		if err != nil && !skipped {
 			return err
@@ -25,23 +64,50 @@ func walk(dir *os.Root, visit func(dir *os.Root, name string, stat *syscall.Stat
 	return nil
 }
 
-func visitEntry(dir *os.Root, entry fs.DirEntry, visit func(*os.Root, string, *syscall.Stat_t) error) error {
-	info, err := entry.Info()
+func (w *walker) visitEntry(dirPath string, entry fs.DirEntry) error {
+	info, err := entry.Info() // in an os.Root, ReadDir has read it already
+	if err != nil {
+		return err
+	}
+	dir, err := w.open(dirPath)
 	if err != nil {
 		return err
 	}
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
-		err = visit(dir, entry.Name(), stat)
+		err = w.visit(dir, entry.Name(), stat)
 	}
 	if err != nil || !info.IsDir() {
 		return err
 	}
-	below, err := dir.OpenRoot(entry.Name())
-	if err != nil {
-		return err
+	return w.walk(path.Join(dirPath, entry.Name()))
+}
+
+// open returns a directory that is valid until the next call.
+func (w *walker) open(dirPath string) (*os.Root, error) {
+	switch dirPath {
+	case "":
+		return w.top, nil
+	case w.currentPath:
+		return w.current, nil
 	}
-	defer below.Close()
-	return walk(below, visit)
+	resolved, err := w.root.Open(dirPath)
+	if err != nil {
+		return nil, err
+	}
+	defer resolved.Close()
+	dir, err := os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", resolved.Fd()))
+	if err != nil {
+		return nil, err
+	}
+	w.closeCurrent()
+	w.current, w.currentPath = dir, dirPath
+	return dir, nil
+}
+
+func (w *walker) closeCurrent() {
+	if w.current != nil {
+		w.current.Close()
+	}
 }
 
 // usage is the disk usage of a directory: allocated bytes and inodes.

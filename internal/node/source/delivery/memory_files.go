@@ -103,8 +103,8 @@ func writeVersion(root *os.Root, data secret.Data, id plan.Identity, podRoot gra
 	newLink := version + ".link"
 	defer func() {
 		if err != nil {
-			versionErr := root.RemoveAll(version)
-			linkErr := root.RemoveAll(newLink)
+			versionErr := beneath.RemoveAll(root.Name(), version)
+			linkErr := beneath.RemoveAll(root.Name(), newLink)
 			err = errors.Join(err, versionErr, linkErr)
 		}
 	}()
@@ -152,18 +152,17 @@ func removeKeys(dir *beneath.Dir) error {
 		return err
 	}
 	defer root.Close()
-	linkErr := root.RemoveAll(dataLink)
+	linkErr := beneath.RemoveAll(root.Name(), dataLink)
 	filesErr := removeExcept(root, nil) // the values must go even if the link could not be removed
 	return errors.Join(linkErr, filesErr)
 }
 
-// removeExcept removes the entries of root that are not in keep. root is a detached mount without
-// submounts, so the recursive removal cannot reach other files.
+// removeExcept removes the entries of root that are not in keep.
 func removeExcept(root *os.Root, keep []string) error {
 	entries, err := fs.ReadDir(root.FS(), ".")
 	for _, entry := range entries {
 		if !slices.Contains(keep, entry.Name()) {
-			removeErr := root.RemoveAll(entry.Name())
+			removeErr := beneath.RemoveAll(root.Name(), entry.Name())
 			err = errors.Join(err, removeErr)
 		}
 	}

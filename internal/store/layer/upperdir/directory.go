@@ -35,14 +35,29 @@ type directory struct {
 	buf    []byte
 }
 
+const (
+	// maxOpenLevels is how many of the innermost levels keep their descriptors. The others are opened again by their
+	// paths. A few deep trees could otherwise exhaust the descriptors of the node agent.
+	maxOpenLevels = 32
+	closedLevel   = -1
+	listFlags     = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOATIME
+)
+
 // level is a directory that is being read.
 type level struct {
-	fd       int
+	fd       int // or closedLevel
 	key      string
 	last     string   // the name that was read last
 	names    []string // those that follow it, sorted
 	memory   int      // of names
 	complete bool     // names holds all the remaining ones
+}
+
+func (l *level) close() {
+	if l.fd != closedLevel {
+		unix.Close(l.fd)
+		l.fd = closedLevel
+	}
 }
 
 func newDirectory(root *beneath.Dir) *directory {
@@ -101,7 +116,7 @@ func (d *directory) opener() format.Opener {
 
 func (d *directory) closeLevels(floor int) {
 	for _, l := range d.levels[floor:] {
-		_ = unix.Close(l.fd)
+		l.close()
 	}
 	d.levels = slices.Delete(d.levels, floor, len(d.levels))
 }
@@ -123,21 +138,34 @@ func (d *directory) next(ctx context.Context, floor int) (*format.Entry, error) 
 	return nil, nil
 }
 
-// advance takes one step in the innermost level: it reads an entry, closes the level, or lists more of its names.
-// Only the first of these can return an entry.
+// advance takes one step in the innermost level: it reads an entry, closes or reopens the level, or lists more of its
+// names. Only the first of these can return an entry.
 func (d *directory) advance() (*format.Entry, error) {
 	innermost := len(d.levels) - 1
 	l := d.levels[innermost]
 	switch {
+	case l.complete && len(l.names) == 0:
+		d.closeLevels(innermost)
+		return nil, nil
+	case l.fd == closedLevel:
+		return nil, d.reopen(l)
 	case len(l.names) > 0:
 		l.last, l.names = l.names[0], l.names[1:]
 		return d.stat(l)
-	case l.complete:
-		d.closeLevels(innermost)
-		return nil, nil
 	}
 	err := d.list(l)
 	return nil, format.PathError("list", l.key, err)
+}
+
+// reopen opens a level that a deeper one has displaced. If it was renamed meanwhile, its remaining names have vanished.
+func (d *directory) reopen(l *level) error {
+	fd, err := openat(d.root.Fd(), format.PathOf(l.key), listFlags)
+	if err != nil {
+		l.names, l.complete = nil, true
+		return format.PathError("open", l.key, err)
+	}
+	l.fd = fd
+	return nil
 }
 
 // nameMemory is the memory that a name takes in addition to its bytes.
@@ -251,11 +279,14 @@ func (d *directory) stat(l *level) (*format.Entry, error) {
 	e.UID, e.GID = st.Uid, st.Gid
 	e.Seconds, e.Nanos = st.Mtim.Sec, st.Mtim.Nsec
 	if e.IsDir() {
-		fd, err := openat(l.fd, l.last, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOATIME)
+		fd, err := openat(l.fd, l.last, listFlags)
 		if err != nil {
 			return nil, format.PathError("open", e.Key, err)
 		}
 		d.levels = append(d.levels, &level{fd: fd, key: e.Key})
+		if outer := len(d.levels) - 1 - maxOpenLevels; outer >= 0 {
+			d.levels[outer].close()
+		}
 		// Most directories have none, and asking by the descriptor is several times as fast as by a path in /proc.
 		if size, err := unix.Flistxattr(fd, nil); size == 0 && err == nil {
 			return e, nil

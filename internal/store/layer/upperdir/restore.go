@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"os"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -64,7 +63,7 @@ func Restore(ctx context.Context, t layer.Tree, dir *beneath.Dir, o RestoreOptio
 
 // newRestorer creates the directory for hard links. The caller must call close.
 func newRestorer(root *beneath.Dir, o RestoreOptions) (r *restorer, err error) {
-	r = &restorer{RestoreOptions: o, root: root, stagingName: rand.Text()}
+	r = &restorer{RestoreOptions: o, root: root, current: currentDir{root: root}, stagingName: rand.Text()}
 	r.space.reserve = o.Reserve
 	r.staging, err = makeDir(root.Fd(), r.stagingName)
 	if err != nil {
@@ -73,7 +72,10 @@ func newRestorer(root *beneath.Dir, o RestoreOptions) (r *restorer, err error) {
 	return r, nil
 }
 
-func (r *restorer) close() { unix.Close(r.staging) }
+func (r *restorer) close() {
+	unix.Close(r.staging)
+	r.current.close()
+}
 
 // restore creates the entries of a tree with that header, which open returns.
 func (r *restorer) restore(ctx context.Context, h layer.Header, open func(context.Context) *format.Stream) error {
@@ -88,11 +90,13 @@ func (r *restorer) restore(ctx context.Context, h layer.Header, open func(contex
 	if err := r.space.add(format.DiskUsage(root)); err != nil {
 		return err
 	}
-	r.dirs.Push("", restoredDir{fd: r.root.Fd()})
-	if err := r.addAll(ctx, entries); err != nil {
+	if err := entries.Each(func(e *format.Entry) error { return r.add(ctx, e) }); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(procPath(r.root.Fd(), r.stagingName)); err != nil {
+	if err := r.dirs.LeaveAll(r.finishDir); err != nil {
+		return err
+	}
+	if err := r.root.RemoveAll(ctx, r.stagingName); err != nil {
 		return format.FileError("remove the directory for hard links", err)
 	}
 	r.localize(root)
@@ -100,14 +104,16 @@ func (r *restorer) restore(ctx context.Context, h layer.Header, open func(contex
 	return format.PathError("restore", "", err)
 }
 
-// restorer creates each entry by its name, exclusively, in a directory that it has created and holds open. No path of
-// a tree can therefore lead outside.
+// restorer creates each entry by its name, exclusively, in a directory that it has opened without following a
+// symlink. No path of a tree can therefore lead outside.
 type restorer struct {
 	RestoreOptions
 	root  *beneath.Dir
 	owner format.OwnerMap
 	space reservation
-	dirs  format.Parents[restoredDir]
+	// dirs holds the unfinished directories beneath the root.
+	dirs    format.Parents[*format.Entry]
+	current currentDir
 	// These are bytes of data, for Progress.
 	restored, total int64
 	// staging is a directory with one more name for each file with hard links, named after its link number.
@@ -118,14 +124,16 @@ type restorer struct {
 
 type restoredDir struct {
 	fd    int
-	entry *format.Entry
+	entry *format.Entry // nil for the root
 }
 
-// finish sets the attributes last, because the entries would change the time and inherit a default ACL.
-func (d restoredDir) finish() error {
-	defer unix.Close(d.fd)
-	err := setAttributes(d.fd, ".", d.entry)
-	return format.PathError("restore", d.entry.Key, err)
+// finishDir sets the attributes last, because the entries would change the time and inherit a default ACL.
+func (r *restorer) finishDir(e *format.Entry) error {
+	fd, err := r.current.change(e.Key)
+	if err != nil {
+		return err
+	}
+	return format.PathError("restore", e.Key, setAttributes(fd, ".", e))
 }
 
 func makeDir(parent int, name string) (int, error) {
@@ -147,26 +155,17 @@ func (r *restorer) localize(e *format.Entry) {
 	r.owner.Apply(e)
 }
 
-// addAll creates the entries beneath the root, and returns the first error. Even then it closes all the directories
-// that it has opened.
-func (r *restorer) addAll(ctx context.Context, entries *format.Stream) error {
-	firstErr := entries.Each(func(e *format.Entry) error { return r.add(ctx, e) })
-	inRoot := format.Join("", "") // a key that is in no other directory
-	_, _ = r.dirs.LeaveUntil(inRoot, func(d restoredDir) error {
-		err := d.finish()
-		if firstErr == nil {
-			firstErr = err
-		}
-		return nil
-	})
-	return firstErr
-}
-
 func (r *restorer) add(ctx context.Context, e *format.Entry) error {
-	parent, err := r.dirs.LeaveUntil(e.Key, restoredDir.finish)
+	parentEntry, err := r.dirs.LeaveUntil(e.Key, r.finishDir)
 	if err != nil {
 		return err
 	}
+	parentKey, _ := format.Split(e.Key)
+	fd, err := r.current.change(parentKey)
+	if err != nil {
+		return err
+	}
+	parent := restoredDir{fd, parentEntry}
 	err = r.addEntry(parent, e)
 	if r.OnDamage == nil || !errors.Is(err, layer.ErrDamaged) {
 		return err
@@ -205,11 +204,10 @@ func (r *restorer) addEntry(parent restoredDir, e *format.Entry) (err error) {
 }
 
 func (r *restorer) addDir(dir int, e *format.Entry) error {
-	fd, err := makeDir(dir, e.Name())
-	if err != nil {
+	if err := unix.Mkdirat(dir, e.Name(), 0o700); err != nil {
 		return err
 	}
-	r.dirs.Push(e.Key, restoredDir{fd, e})
+	r.dirs.Push(e.Key, e)
 	return nil
 }
 

@@ -59,11 +59,11 @@ func (r *restorer) hideLostNames(ctx context.Context, dir restoredDir, lost *for
 	return eachName(r.Lower.Base, at.Base, hide)
 }
 
-// position returns that of the innermost open directory.
+// position returns that of the innermost unfinished directory.
 func (r *restorer) position(ctx context.Context) (at position, err error) {
 	lower := newLowerLayers(r.Lower)
-	for _, dir := range r.dirs.Values[1:] {
-		if at, err = lower.enter(ctx, at, dir.entry); err != nil {
+	for _, dir := range r.dirs.Values {
+		if at, err = lower.enter(ctx, at, dir); err != nil {
 			return at, err
 		}
 	}

@@ -5,7 +5,6 @@ package upperdir
 import (
 	"context"
 	"errors"
-	"os"
 	"slices"
 	"strings"
 
@@ -41,7 +40,7 @@ func Update(ctx context.Context, from, to layer.Tree, dir *beneath.Dir, o Restor
 	if err != nil {
 		return err
 	}
-	if err := r.removeChanged(old.entries(ctx)); err != nil {
+	if err := r.removeChanged(ctx, old.entries(ctx)); err != nil {
 		return err
 	}
 	wanted, err := compareTrees(ctx, to, from, o)
@@ -154,27 +153,18 @@ func localized(e *format.Entry, owner format.OwnerMap) *format.Entry {
 }
 
 // removeChanged removes the entries that are not marked as unchanged, and prepares the others for restore.
-func (r *restorer) removeChanged(entries *format.Stream) error {
+func (r *restorer) removeChanged(ctx context.Context, entries *format.Stream) (err error) {
 	defer entries.Close()
 	entries.Pop() // the root
-	var dirs format.Parents[int]
-	defer func() { _ = dirs.LeaveAll(unix.Close) }()
 	for e := entries.Pop(); e != nil; e = entries.Pop() {
-		parent, err := dirs.LeaveUntil(e.Key, unix.Close)
-		if err != nil {
-			return err
-		}
-		if isInRoot := len(dirs.Values) == 0; isInRoot {
-			parent = r.root.Fd()
-		}
 		switch {
 		case !r.canStay(e):
 			entries.Skip(e.Key)
-			err = os.RemoveAll(procPath(parent, e.Name()))
+			err = format.FileError("remove it", r.root.RemoveAll(ctx, format.PathOf(e.Key)))
 		case e.IsDir():
-			err = enterKeptDir(&dirs, parent, e)
+			err = r.keepDir(e)
 		default:
-			err = r.keepFile(parent, e)
+			err = r.keepFile(e)
 		}
 		if err != nil {
 			return format.PathError("update", e.Key, err)
@@ -192,23 +182,27 @@ func (r *restorer) canStay(e *format.Entry) bool {
 	return unix.Fstatat(r.staging, stagedName(e), &st, unix.AT_SYMLINK_NOFOLLOW) == nil
 }
 
-// enterKeptDir opens a directory, and removes its extended attributes. Its new entries would inherit a default ACL.
-func enterKeptDir(dirs *format.Parents[int], parent int, e *format.Entry) error {
-	fd, err := openat(parent, e.Name(), unix.O_PATH|unix.O_DIRECTORY)
+// keepDir removes the extended attributes of a directory. Its new entries would inherit a default ACL.
+func (r *restorer) keepDir(e *format.Entry) error {
+	fd, err := r.current.change(e.Key)
 	if err != nil {
 		return err
 	}
-	dirs.Push(e.Key, fd)
 	return clearXattrs(fd)
 }
 
 // keepFile makes a file of any type but a directory like one that addFile has created.
-func (r *restorer) keepFile(dir int, e *format.Entry) error {
+func (r *restorer) keepFile(e *format.Entry) error {
 	if e.Repeated || e.Is(format.TypeWhiteout) {
 		return nil
 	}
+	parent, _ := format.Split(e.Key)
+	dir, err := r.current.change(parent)
+	if err != nil {
+		return err
+	}
 	// Overlayfs gives a file the inode number of the lower one that it was copied from. That one may become visible again.
-	err := unix.Lremovexattr(procPath(dir, e.Name()), format.XattrOrigin)
+	err = unix.Lremovexattr(procPath(dir, e.Name()), format.XattrOrigin)
 	if err != nil && !errors.Is(err, unix.ENODATA) {
 		return err
 	}
@@ -219,11 +213,7 @@ func (r *restorer) keepFile(dir int, e *format.Entry) error {
 func (r *restorer) addUnchanged(dir int, e *format.Entry) error {
 	switch {
 	case e.IsDir():
-		fd, err := openat(dir, e.Name(), unix.O_PATH|unix.O_DIRECTORY)
-		if err == nil {
-			r.dirs.Push(e.Key, restoredDir{fd, e})
-		}
-		return err
+		r.dirs.Push(e.Key, e)
 	case e.Repeated:
 		err := r.addLink(dir, e)
 		if hasStayed := errors.Is(err, unix.EEXIST); hasStayed {
