@@ -26,7 +26,7 @@ type cluster struct {
 
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
-	s := apiserver.Start(t)
+	s := apiserver.StartWithTunnel(t)
 	// The tests play kubelet and the operators of many nodes, and must not wait
 	// for their own client's limit.
 	cfg := rest.CopyConfig(s.Admin)

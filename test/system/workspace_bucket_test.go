@@ -131,7 +131,7 @@ func (w *bucketWorld) expectNoCredentialInLog() {
 }
 
 // awaitReady waits for the reason and the text of the condition Ready. conditions are those of o.
-func (w *bucketWorld) awaitReady(o client.Object, conditions *[]metav1.Condition, reason, text string) {
+func (w *workspaceWorld) awaitReady(o client.Object, conditions *[]metav1.Condition, reason, text string) {
 	w.t.Helper()
 	await.NoError(w.t, reason, func() error {
 		must(w.t, w.api.Get(w.t.Context(), client.ObjectKeyFromObject(o), o))

@@ -39,7 +39,7 @@ func (w *bucketWorld) bindTemplate(name, target, workspace string, template v1al
 	return binding
 }
 
-func (w *bucketWorld) awaitMount() {
+func (w *workspaceWorld) awaitMount() {
 	w.t.Helper()
 	w.awaitReady(w.binding, &w.binding.Status.Conditions, v1alpha1.ReasonMounted, "")
 	w.awaitStatus("the writer", func(s v1alpha1.WorkspaceStatus) bool { return s.PodName == w.name })

@@ -35,6 +35,8 @@ import (
 )
 
 // TestTheStatusOfAWorkspace runs the agent and both controllers. It has its own API server, for their CRDs and Nodes.
+//
+//soak:also saves
 func TestTheStatusOfAWorkspace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -64,6 +66,10 @@ func TestTheStatusOfAWorkspace(t *testing.T) {
 	t.Run("its store is a bucket, which fails at times", func(t *testing.T) {
 		t.Parallel()
 		workspaceInABucket(t, c, api)
+	})
+	t.Run("hostile trees harm no other user", func(t *testing.T) {
+		t.Parallel()
+		hostileTreesHarmNoOtherUser(t, c, api)
 	})
 }
 
@@ -125,11 +131,13 @@ func newNodeWithPod(t *testing.T, c *cluster, api client.Client) *workspaceWorld
 	return w
 }
 
-func (w *workspaceWorld) startControllers(c *cluster, storeFlag string) {
+// startControllers passes flags to the workspace controller, and returns its log.
+func (w *workspaceWorld) startControllers(c *cluster, flags ...string) *textlog.Log {
 	kubeconfig := w.requests.kubeconfig(w.t, c.server.Kubeconfig(w.t, "controller"))
 	w.startController(kubeconfig, "--workspaces")
 	kubeconfig = w.requests.kubeconfig(w.t, c.server.Kubeconfig(w.t, workspaceAccount))
-	w.startController(kubeconfig, "workspaces", storeFlag, "--release-namespace="+w.n.namespace, "--agent-selector=app=agent")
+	args := []string{"workspaces", "--release-namespace=" + w.n.namespace, "--agent-selector=app=agent"}
+	return w.startController(kubeconfig, append(args, flags...)...)
 }
 
 func (w *workspaceWorld) bindWorkspace() {
@@ -164,7 +172,7 @@ func (w *workspaceWorld) patch(o client.Object, patch string) {
 	must(w.t, w.api.Patch(w.t.Context(), o, client.RawPatch("application/merge-patch+json", []byte(patch))))
 }
 
-func (w *workspaceWorld) startController(kubeconfig string, args ...string) {
+func (w *workspaceWorld) startController(kubeconfig string, args ...string) *textlog.Log {
 	var log textlog.Log
 	cmd := exec.Command("/proc/self/exe", append(args, "--namespace="+w.n.namespace, "--metrics-listen=0", "--health-listen=0")...)
 	cmd.Env = append(os.Environ(), controllerEnv+"=1", "KUBECONFIG="+kubeconfig)
@@ -177,6 +185,7 @@ func (w *workspaceWorld) startController(kubeconfig string, args ...string) {
 			w.t.Logf("the log of the controller %s:\n%s", args[0], log.String())
 		}
 	})
+	return &log
 }
 
 func (w *workspaceWorld) createNode() {
