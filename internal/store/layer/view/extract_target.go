@@ -76,15 +76,42 @@ func (t *tarTarget) finish() error {
 
 // ToDirectory returns a Target that fills an empty directory, and needs no privileges. It creates every name
 // exclusively, so a filesystem that takes two names for one refuses the second. Holes stay holes.
-func ToDirectory(root *os.Root) Target { return &dirTarget{root: root} }
+func ToDirectory(root *os.Root) Target { return &dirTarget{root: root, current: root} }
 
 type dirTarget struct {
 	root *os.Root
 	dirs []dirTime // set last, because each new entry changes the time
+	// current is the directory that was used last, and currentKey is its key.
+	current    *os.Root
+	currentKey string
+}
+
+// openParent returns the directory of a key, which is valid until the next call, and the name in it. os.Root makes a
+// system call for each name of a path, so starting at the root each time would be quadratic in the depth.
+func (t *dirTarget) openParent(key string) (_ *os.Root, name string, _ error) {
+	parentKey, name := format.Split(key)
+	if !format.IsInside(key, t.currentKey) {
+		t.setCurrent(t.root, "")
+	}
+	if parentKey != t.currentKey {
+		parent, err := t.current.OpenRoot(format.PathOf(parentKey[len(t.currentKey):]))
+		if err != nil {
+			return nil, "", refused(err)
+		}
+		t.setCurrent(parent, parentKey)
+	}
+	return t.current, name, nil
+}
+
+func (t *dirTarget) setCurrent(dir *os.Root, key string) {
+	if t.current != t.root {
+		t.current.Close()
+	}
+	t.current, t.currentKey = dir, key
 }
 
 type dirTime struct {
-	path    string
+	key     string
 	modTime time.Time
 }
 
@@ -99,8 +126,11 @@ func refused(err error) error {
 }
 
 func (t *dirTarget) addFile(e *format.Entry, mode fs.FileMode) error {
-	path := format.PathOf(e.Key)
-	f, err := t.root.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	dir, name, err := t.openParent(e.Key)
+	if err != nil {
+		return err
+	}
+	f, err := dir.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return refused(err)
 	}
@@ -108,10 +138,10 @@ func (t *dirTarget) addFile(e *format.Entry, mode fs.FileMode) error {
 	_ = f.Chmod(mode) // not every filesystem has modes
 	closeErr := format.FileError("write it", f.Close())
 	if writeErr == nil && closeErr == nil {
-		_ = t.root.Chtimes(path, time.Time{}, modTime(e)) // or times
+		_ = dir.Chtimes(name, time.Time{}, modTime(e)) // or times
 		return nil
 	}
-	if err := t.root.Remove(path); err != nil {
+	if err := dir.Remove(name); err != nil {
 		return format.FileError("remove the incomplete file", err)
 	}
 	if writeErr != nil {
@@ -136,12 +166,15 @@ func writeSparse(f *os.File, e *format.Entry) error {
 }
 
 func (t *dirTarget) addDir(e *format.Entry, mode fs.FileMode) error {
-	path := format.PathOf(e.Key)
-	if err := t.root.Mkdir(path, mode); err != nil {
+	dir, name, err := t.openParent(e.Key)
+	if err != nil {
+		return err
+	}
+	if err := dir.Mkdir(name, mode); err != nil {
 		return refused(err)
 	}
-	_ = t.root.Chmod(path, mode) // against the umask
-	t.dirs = append(t.dirs, dirTime{path, modTime(e)})
+	_ = dir.Chmod(name, mode) // against the umask
+	t.dirs = append(t.dirs, dirTime{e.Key, modTime(e)})
 	return nil
 }
 
@@ -150,12 +183,19 @@ func (t *dirTarget) addLink(e *format.Entry, _ fs.FileMode, firstKey string) err
 }
 
 func (t *dirTarget) addSymlink(e *format.Entry) error {
-	return refused(t.root.Symlink(e.Target, format.PathOf(e.Key)))
+	dir, name, err := t.openParent(e.Key)
+	if err != nil {
+		return err
+	}
+	return refused(dir.Symlink(e.Target, name))
 }
 
 func (t *dirTarget) finish() error {
 	for _, d := range t.dirs {
-		_ = t.root.Chtimes(d.path, time.Time{}, d.modTime)
+		if dir, name, err := t.openParent(d.key); err == nil {
+			_ = dir.Chtimes(name, time.Time{}, d.modTime)
+		}
 	}
+	t.setCurrent(t.root, "")
 	return nil
 }
