@@ -3,7 +3,6 @@ package arch
 import (
 	"fmt"
 	"go/ast"
-	"maps"
 	"os"
 	"path"
 	"path/filepath"
@@ -13,100 +12,58 @@ import (
 	"testing"
 )
 
-const securityTestsPage = "docs/explanation/security-tests.md"
-
-func TestEveryPromiseOfTheSecurityPolicyNamesItsTests(t *testing.T) {
+func TestEverySecurityClaimNamesItsTests(t *testing.T) {
 	dir, _ := module(t)
-	policy, err := os.ReadFile(filepath.Join(dir, "SECURITY.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	page, err := os.ReadFile(filepath.Join(dir, securityTestsPage))
-	if err != nil {
-		t.Fatal(err)
-	}
 	sources, err := walk(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, problem := range untestedPromises(string(policy), string(page), testFunctions(sources)) {
-		t.Errorf("%s: %s", securityTestsPage, problem)
-	}
-}
-
-func TestAPromiseWithoutATestIsFound(t *testing.T) {
-	const table = "| Head | Head |\n|---|---|\n"
-	policy := "## Actors\n" + table + "| **Tenant**: any code | a |\n| **Writer** | a |\n" +
-		"## Resources\n" + table + "| Disk | a |\n" +
-		"## Guarantees\n" + table + "| Empty | a |\n| Renamed | a |\n"
-	page := "`go test`\n### Tenant\n- A: `a.TestA`,\n  `a.TestGone`\n### Empty\n- A: none\n### Old\n- A: `a.TestA`\n"
-	want := []string{
-		`"Tenant" names a.TestGone, which is not a function of a test`,
-		`"Writer" needs a section that names its tests`,
-		`"Empty" needs a section that names its tests`,
-		`"Renamed" needs a section that names its tests`,
-		`"Old" is not a row of SECURITY.md: rename or remove the section`,
-	}
-	if got := untestedPromises(policy, page, map[string]bool{"a.TestA": true}); !slices.Equal(got, want) {
-		t.Errorf("got %q", got)
-	}
-}
-
-// untestedPromises compares the rows of SECURITY.md with the sections of the page that names their tests.
-func untestedPromises(policy, page string, functions map[string]bool) (problems []string) {
-	rows := slices.Concat(rowTitles(policy, "Actors"), rowTitles(policy, "Guarantees"))
-	sections := namedTests(page)
-	for _, row := range rows {
-		if len(sections[row]) == 0 {
-			problems = append(problems, fmt.Sprintf("%q needs a section that names its tests", row))
+	functions := testFunctions(sources)
+	for _, name := range []string{"SECURITY.md", "docs/reference/security.md"} {
+		page, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
 		}
-		for _, name := range sections[row] {
-			if !functions[name] {
-				problems = append(problems, fmt.Sprintf("%q names %s, which is not a function of a test", row, name))
+		for _, problem := range untestedClaims(string(page), functions) {
+			t.Errorf("%s: %s", name, problem)
+		}
+	}
+}
+
+func TestASecurityClaimWithoutATestIsFound(t *testing.T) {
+	const other = "| Disk | Limit |\n|---|---|\n| a | b |\n\n"
+	const claims = "| Claim | Tests |\n|---|---|\n| A | `a.TestA`, `a.TestGone` |\n| B | none |\n| C | `a.TestA` |\n\n"
+	for page, want := range map[string][]string{
+		claims + other: {`"A" names "a.TestGone", which is not a function of a test`, `"B" names "none", which is not a function of a test`},
+		other:          {"no table ends with the column Tests"},
+	} {
+		if got := untestedClaims(page, map[string]bool{"a.TestA": true}); !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// claimTable matches a table whose last column is Tests, and captures its rows.
+var claimTable = regexp.MustCompile(`\| Tests \|\n[-|]+\n((?:\|.*\n)+)`)
+
+// untestedClaims describes each entry in a page's columns Tests that is not among the functions.
+func untestedClaims(page string, functions map[string]bool) (problems []string) {
+	tables := claimTable.FindAllStringSubmatch(page, -1)
+	if len(tables) == 0 {
+		return []string{"no table ends with the column Tests"}
+	}
+	for _, table := range tables {
+		for row := range strings.Lines(table[1]) {
+			cells := strings.Split(strings.Trim(row, "| \n"), " | ")
+			claim, tests := cells[0], cells[len(cells)-1]
+			for name := range strings.SplitSeq(strings.ReplaceAll(tests, "`", ""), ", ") {
+				if !functions[name] {
+					problems = append(problems, fmt.Sprintf("%q names %q, which is not a function of a test", claim, name))
+				}
 			}
 		}
 	}
-	for _, title := range slices.Sorted(maps.Keys(sections)) {
-		if !slices.Contains(rows, title) {
-			problems = append(problems, fmt.Sprintf("%q is not a row of SECURITY.md: rename or remove the section", title))
-		}
-	}
 	return problems
-}
-
-var boldStart = regexp.MustCompile(`^\*\*(.+?)\*\*`)
-
-// rowTitles returns the first cell of each row of the table under a heading, or the bold text that starts the cell.
-func rowTitles(page, heading string) (titles []string) {
-	_, section, _ := strings.Cut(page, "## "+heading+"\n")
-	_, body, _ := strings.Cut(section, "---|\n")
-	for line := range strings.Lines(body) {
-		row, isRow := strings.CutPrefix(line, "| ")
-		if !isRow {
-			break
-		}
-		title, _, _ := strings.Cut(row, " | ")
-		if bold := boldStart.FindStringSubmatch(title); bold != nil {
-			title = bold[1]
-		}
-		titles = append(titles, title)
-	}
-	return titles
-}
-
-var codeSpan = regexp.MustCompile("`([^`]+)`")
-
-// namedTests returns the code spans in each third-level section of a page, by its heading.
-func namedTests(page string) map[string][]string {
-	names := map[string][]string{}
-	for _, section := range strings.Split(page, "\n### ")[1:] {
-		title, body, _ := strings.Cut(section, "\n")
-		names[title] = nil
-		for _, span := range codeSpan.FindAllStringSubmatch(body, -1) {
-			names[title] = append(names[title], span[1])
-		}
-	}
-	return names
 }
 
 // testFunctions returns "directory.function" for each function and method of the test files, and of the packages

@@ -155,7 +155,7 @@ func TestPodsShareOneDaemonUntilTheLastLeaves(t *testing.T) {
 	await.Until(w.t, "the cache is removed", func() bool { _, err := os.Stat(cache); return errors.Is(err, os.ErrNotExist) })
 }
 
-// The guide and SECURITY.md state this limit, and its two remedies.
+// The guide and docs/reference/security.md state this limit, and its two remedies.
 func TestAHeldDirectoryOfASharedBucketReadsLaterObjectsUntilItsPodEnds(t *testing.T) {
 	w, _ := newSharingWorld(t)
 	w.s3.Put(bucketName, "dir/file", nil)

@@ -8,7 +8,7 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 )
 
-// SECURITY.md's limits of the stolen tokens rely on admission for the rights that RBAC gives, and on the absence of
+// The documented limits of stolen tokens rely on admission for the rights that RBAC gives, and on the absence of
 // all others.
 func TestNoTokenHasARightThatAdmissionDoesNotConfine(t *testing.T) {
 	t.Parallel()

@@ -29,7 +29,7 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// TestOneUserCannotHurtAnotherTeam takes the rows of "Resources" in SECURITY.md to their limits, on a node for 30
+// TestOneUserCannotHurtAnotherTeam takes the rows of "Resources" in docs/reference/security.md to their limits, on a node for 30
 // Pods. The subtests run in order. Ada keeps what she has taken, except what stalls: those subtests check blue themselves.
 //
 // The limits are the defaults, except limits.stored (256Mi), limits.nodeDisk (32Gi), kinds.git.checkoutSize (1Mi), and

@@ -7,7 +7,7 @@ import (
 
 const (
 	// maxStreams limits a replica's memory. Besides the indexes of its packs, a stream takes a few MiB, and at worst what
-	// packages layer and diff allow for their tables. SECURITY.md has the sum.
+	// packages layer and diff allow for their tables. docs/reference/security.md has the sum.
 	maxStreams, maxStreamsPerUser = 6, 2
 	// reservedStreams are the last free ones, which only a namespace without a stream may take. The limit for each
 	// user does not bind the owner of a namespace, who can create any number of service accounts.

@@ -97,7 +97,7 @@ func TestAPodWithAVolumeThatTheNodeHasMountedIntoIsReleasedOnceThatHasGone(t *te
 	clean(t, n, p)
 }
 
-// SECURITY.md states this limit.
+// docs/reference/security.md states this limit.
 func TestAHeldDirectoryGivesAccessToTheWholeMountAndItsLaterFiles(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)

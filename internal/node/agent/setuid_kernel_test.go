@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
-// These tests hold the section "Setuid files on your storage" of SECURITY.md.
+// These tests hold the section "Setuid files on your storage" of docs/reference/security.md.
 
 // podsWithRoot start a Pod whose container runs as root, without and with a user namespace.
 func podsWithRoot() map[string]func(*agenttest.Node) *agenttest.Pod {
@@ -34,7 +34,7 @@ func wantEffectiveUser(t *testing.T, c *simnode.Container, program, want string)
 	}
 }
 
-// mountClaimWithNosuid mounts the shared volume once more, as SECURITY.md tells operators to, and returns the path.
+// mountClaimWithNosuid mounts the shared volume once more, as docs/reference/security.md tells operators to, and returns the path.
 func mountClaimWithNosuid(t *testing.T, n *agenttest.Node) string {
 	t.Helper()
 	dir := filepath.Join(n.Dir, "nosuid")
