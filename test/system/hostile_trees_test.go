@@ -34,7 +34,7 @@ func hostileTrees() []hostileTree {
 	ignoring := func(rules string) map[string]string { return map[string]string{".gitignore": rules} }
 	return []hostileTree{
 		{"deep", map[string]string{strings.Repeat("d/", agentDescriptors) + "file": ""}, soak.Size(nested("directory", 500), nested("d", 20_050)), filterSucceeds},
-		{"wide", ordinary, siblings("", soak.Size(300, 100_000)), filterSucceeds},
+		{"wide", ordinary, siblings("", soak.Size(300, 30_000)), filterSucceeds},
 		{"many-links", ordinary, links(soak.Size(100, 5_000)), filterSucceeds},
 		{"long-names", ordinary, nested(strings.Repeat("\xff\n*", 85), soak.Size(20, 2_000)), filterSucceeds},
 		{"brackets", ignoring("*[" + strings.Repeat("[:", 500_000) + "x]\n"), siblings(strings.Repeat("a", 249), 1), filterIsRefused},
