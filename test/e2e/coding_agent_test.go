@@ -24,7 +24,7 @@ END`
 const switchToGVisor = `
 kubectl apply -f - <<<'{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: ` + gvisor + `}'
 kubectl -n datalayer-runtimes delete --cascade=foreground sandboxwarmpool assistants
-"$` + venvEnv + `/bin/python" -c 'import node_mounts; node_mounts.Client(namespace="datalayer-runtimes").delete_user("ada")'
+"$` + venvEnv + `/bin/python" -c 'import node_mounts; node_mounts.Client(policy="coding-agent", namespace="datalayer-runtimes").delete_user("ada")'
 sed -i 's/^    spec:/&\n      runtimeClassName: gvisor/' examples/coding-agent/pool.yaml
 kubectl apply -f examples/coding-agent/pool.yaml
 kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants

@@ -29,8 +29,9 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// TestOneUserCannotHurtAnotherTeam takes the rows of "Resources" in docs/reference/security.md to their limits, on a node for 30
-// Pods. The subtests run in order. Ada keeps what she has taken, except what stalls: those subtests check blue themselves.
+// TestOneUserCannotHurtAnotherTeam takes the rows of "Resources" in docs/reference/security.md to their limits, on a
+// node for 30 Pods. The subtests run in order. Ada keeps what she has taken, except what stalls: those subtests
+// check blue themselves.
 //
 // The limits are the defaults, except limits.stored (256Mi), limits.nodeDisk (32Gi), kinds.git.checkoutSize (1Mi), and
 // the cacheSize (64Mi) and memory (128Mi) of kinds.bucket. Other tests reach these:
