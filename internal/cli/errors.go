@@ -44,6 +44,8 @@ func hintOf(err error, command string) string {
 	switch {
 	case hint != "":
 		return hint
+	case errors.As(err, &failure) && failure.Reason == v1alpha1.ReasonWorkspaceNotFound:
+		return v1alpha1.Explain(failure.Reason).Remedy + " The workspace of a service's user needs --user."
 	case errors.As(err, &failure):
 		return v1alpha1.Explain(failure.Reason).Remedy
 	case errors.Is(err, client.ErrNoController):
@@ -64,7 +66,9 @@ func hintOf(err error, command string) string {
 	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; select the namespace with -n"
 	case apierrors.IsNotFound(err) && resourceOf(err) == "workspaces":
-		return "`kubectl get workspaces` lists the workspaces; select the namespace with -n"
+		return "`node-mounts workspaces` lists the workspaces; select the namespace with -n, and a service's user with --user"
+	case apierrors.IsNotFound(err) && resourceOf(err) == "mountsnapshots":
+		return "`kubectl get mountsnapshots` lists the snapshots; select the namespace with -n, and a service's user with --user"
 	case errors.Is(err, client.ErrNoGrant):
 		return "use `node-mounts grant` to request a mount"
 	case errors.Is(err, client.ErrPodTerminating):

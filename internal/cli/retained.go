@@ -135,7 +135,8 @@ func (s *session) findRetained(ctx context.Context, nameOrID string) (*v1alpha1.
 	list := "`node-mounts retained list -n " + s.namespace + s.clusterArgs + "`"
 	switch len(found) {
 	case 0:
-		return nil, cmdline.WithHint(fmt.Errorf("the namespace %s has no retained data %.80q", s.namespace, nameOrID), list+" shows what it has")
+		return nil, cmdline.WithHint(fmt.Errorf("the namespace %s has no retained data %.80q", s.namespace, nameOrID),
+			list+" shows what it has; for a service's user, pass the ID or add --user")
 	case 1:
 		return &found[0], nil
 	}

@@ -105,7 +105,8 @@ func (s selection) require(ctx context.Context, store storage.Storage) ([]backup
 			return selected, nil
 		}
 	}
-	return nil, cmdline.WithHint(errors.New("the store has no such workspace or snapshot"), "`node-mounts store list STORE` shows what it has; a backup is BACKUPS/YYYY-MM-DD")
+	return nil, cmdline.WithHint(errors.New("the store has no such workspace or snapshot"),
+		"`node-mounts store list STORE` shows what it has; for a service's user, write NAMESPACE/USER/NAME; a backup is BACKUPS/YYYY-MM-DD")
 }
 
 // isStorageError reports whether reading a head has failed for another reason than the state of its records.

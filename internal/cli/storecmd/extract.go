@@ -45,8 +45,8 @@ directory. That of a fork includes the files that it has inherited.
 It omits and lists what could harm you: .git and whatever else Git could take for a repository,
 symlinks that may lead outside, and names that are unsafe on some systems. If files are damaged, it
 writes all others, lists the damaged ones, and exits with 3.`,
-		Example: `  node-mounts store extract /backup/2026-01-31 team-a/ada-app ada-app
-  node-mounts store extract /backup/2026-01-31 team-a/ada-app ada-app.tar --tar --checkpoint 12 --verbatim`,
+		Example: `  node-mounts store extract /backup/2026-01-31 team-a/ada/app app
+  node-mounts store extract /backup/2026-01-31 team-a/ada/app app.tar --tar --checkpoint 12 --verbatim`,
 		Args: cmdline.ArgsBetween(3, 3, "a STORE, NAMESPACE/NAME and an OUTPUT"),
 		RunE: withStore(open, func(cmd *cobra.Command, from location, args []string) error {
 			x.out = cmd.OutOrStdout()

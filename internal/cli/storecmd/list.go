@@ -112,7 +112,7 @@ func (o *listOptions) run(ctx context.Context, out, errOut io.Writer, from locat
 	case o.format.IsStructured():
 		return printer.WriteDocument(out, o.format, all)
 	case len(all) == 0:
-		fmt.Fprintln(errOut, "found nothing: STORE has a directory for each namespace, and a workspace is selected as NAMESPACE/NAME; a backup is BACKUPS/YYYY-MM-DD")
+		fmt.Fprintln(errOut, "found nothing: STORE has a directory for each namespace, and a workspace is selected as NAMESPACE/NAME or NAMESPACE/USER/NAME; a backup is BACKUPS/YYYY-MM-DD")
 		return nil
 	case o.checkpoints:
 		return printStoredCheckpoints(out, all)
