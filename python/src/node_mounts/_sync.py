@@ -241,6 +241,7 @@ class Client:
         """Deletes the mounts, workspaces, snapshots and retained data of a service's user in a namespace, and waits.
 
         Their files are purged, which cannot be undone. First end the user's sandboxes. Secrets and home folders stay.
+        So do the objects under any other policy than the client's.
         """
         run_blocking(self._call(timeout).users.delete(user, namespace))
 
