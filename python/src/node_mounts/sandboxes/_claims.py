@@ -21,7 +21,7 @@ from .._mounts import ROOT_TARGET, Mount, check_mounts, generated_names, with_ob
 from .._object_names import Names, object_name
 from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
-from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, digest
+from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, user_digest
 from ._root import RootRewind, check_root
 from ._runtime import Runtime
 from ._sdk import result_of
@@ -152,7 +152,7 @@ class Claims:
             claim = await api.get(CLAIMS, request.namespace, sandbox.claim_name)
             is_adopted = claim["metadata"].get("labels", {}).get(CALL_LABEL) != call_id
             if is_adopted:
-                _check_user(claim, await bindings_of(api, claim), request.user)
+                _check_user(claim, await bindings_of(api, claim), self._policy, request.user)
             session = Session(self._call, claim, request.user)
             if request.mounts and is_adopted:
                 await session.mount(request.mounts, deadline - time.monotonic())
@@ -226,7 +226,7 @@ class Claims:
         bindings = await bindings_of(api, claim)
         if user is None and may_infer_user:
             user = min(_users_of(bindings), default=None)
-        _check_user(claim, bindings, user)
+        _check_user(claim, bindings, self._policy, user)
         return Session(self._call, claim, user)
 
     async def delete(self, name: str, namespace: str | None, user: str | None) -> None:
@@ -243,7 +243,7 @@ class Claims:
                 claim = await api.get(CLAIMS, namespace, name)
                 bindings = await bindings_of(api, claim)
                 if user is not None:
-                    _check_user(claim, bindings, user)
+                    _check_user(claim, bindings, self._policy, user)
                 session = Session(self._call, claim, user or min(_users_of(bindings), default=None))
                 await session.delete_claim(END_TIMEOUT)
             await result_of(self._sdk.delete_sandbox(name, namespace))
@@ -340,13 +340,14 @@ def _users_of(bindings: Sequence[Binding]) -> set[str]:
     return {binding.object["spec"]["user"] for binding in bindings if "user" in binding.object["spec"]}
 
 
-def _check_user(claim: Json, bindings: Sequence[Binding], user: str | None) -> None:
+def _check_user(claim: Json, bindings: Sequence[Binding], policy: str, user: str | None) -> None:
     """The first user's processes may still run in a sandbox, and would get the keys and the files of a second."""
-    owners = {digest(owner) for owner in _users_of(bindings)}
+    specs = [binding.object["spec"] for binding in bindings]
+    owners = {user_digest(spec["policy"], spec["user"]) for spec in specs if "user" in spec}
     if created_for := claim["metadata"].get("labels", {}).get(USER_LABEL):
         owners.add(created_for)
     # A claim without an owner comes from another client, which may have given it to any user.
-    if (owners or {digest(None)}) != {digest(user)}:
+    if (owners or {user_digest(policy, None)}) != {user_digest(policy, user)}:
         error = mount_error("PolicyDenied", f"the SandboxClaim {claim['metadata']['name']} is not this user's")
-        error.remedy = "Pass the user for whom it was created as user=, or create another sandbox."
+        error.remedy = "Pass the user= and the policy= with which it was created, or create another sandbox."
         raise error

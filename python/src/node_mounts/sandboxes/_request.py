@@ -25,6 +25,11 @@ def digest(value: object) -> str:
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
 
 
+def user_digest(policy: str, user: str | None) -> str:
+    """Returns the value of USER_LABEL. Two services may mean different people by one name."""
+    return digest(None if user is None else [policy, user])
+
+
 def is_copy(entry: Json) -> bool:
     """Reports whether an entry of spec.mounts is a writable copy, which a workspace is too."""
     return not entry.keys().isdisjoint(("workspace", "copyOnWrite", "empty", "snapshot"))
@@ -72,7 +77,7 @@ class Request:
         entries = {target: without_template(entry) for target, entry in self.entries().items()}
         options = {name: value for name, value in self.options.items() if value and name != "shutdown_after_seconds"}
         identity = [policy, self.namespace, self.warmpool, self.user, entries, workdir, options]
-        labels = {USER_LABEL: digest(self.user), REQUEST_LABEL: digest(identity)}
+        labels = {USER_LABEL: user_digest(policy, self.user), REQUEST_LABEL: digest(identity)}
         if workdir:
             labels[WORKDIR_LABEL] = digest(workdir)
         return labels

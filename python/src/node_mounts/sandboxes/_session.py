@@ -12,6 +12,7 @@ from .._export import Export
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
 from .._object_names import Names, qualified
 from .._operations import Operations, Wait
+from .._retained import is_of_other_service
 from .._scope import claim_scope, find_access, get_claim, is_same_user, list_bindings, list_related_bindings, read_pod
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
 from .._writes import Races
@@ -109,7 +110,8 @@ class Session:
     async def own_bindings(self, timeout: float) -> list[Binding]:
         call = self._call(timeout)
         access = await find_access(call.api, call.policy, self.user)
-        return [b for b in await bindings_of(call.api, self._object) if is_same_user(b.object["spec"], access)]
+        namesakes = [b for b in await bindings_of(call.api, self._object) if is_same_user(b.object["spec"], access)]
+        return [b for b in namesakes if not is_of_other_service(b.object["spec"], call.policy)]
 
     async def load(self, timeout: float) -> list[Binding]:
         """Reads the mounts, which other clients can change too."""
@@ -225,7 +227,7 @@ class Session:
         """Follows delete_claim if the sandbox ends for good, and does not move to another Pod."""
         api = self._call(timeout).api
         await self.until_saved(timeout)
-        await delete_released(api, self.claim, self._temporary, self.user)
+        await delete_released(api, self.claim, self._temporary, self.names)
         self._temporary = {}
 
     def workspaces(self) -> dict[str, str]:

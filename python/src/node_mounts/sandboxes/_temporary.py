@@ -5,13 +5,14 @@ from collections.abc import Collection, Iterable
 from .._api import BINDINGS, CLAIMS, WORKSPACES, Api, unless_not_found
 from .._bindings import Binding, may_be_temporary
 from .._errors import timeout_error
+from .._object_names import Names
 from .._operations import Operations
 from .._retained import until_deleted
 from .._scope import OWNER_LABEL, find_access, is_same_user
 from .._types import Claim, Json
 from .._users import SETTLE_TIME
 from .._workspaces import is_temporary
-from ._request import USER_LABEL, digest
+from ._request import USER_LABEL, user_digest
 
 
 async def find_temporary(call: Operations, namespace: str, entries: Iterable[Json], user: str | None) -> dict[str, str]:
@@ -24,11 +25,11 @@ async def find_temporary(call: Operations, namespace: str, entries: Iterable[Jso
     return {o["metadata"]["name"]: o["metadata"]["uid"] for o in temporary if is_same_user(o["spec"], access)}
 
 
-async def delete_released(api: Api, ended: Claim, uids: dict[str, str], user: str | None) -> None:
+async def delete_released(api: Api, ended: Claim, uids: dict[str, str], owner: Names) -> None:
     """Deletes the workspaces that a claim has released, except those that continue in another Pod or sandbox."""
     if not uids:
         return
-    requested = await _requested_by_others(api, ended, user)
+    requested = await _requested_by_others(api, ended, owner)
     unused = []
     for o in await _read(api, ended.namespace, uids.keys() - requested):
         is_same_object = o["metadata"]["uid"] == uids[o["metadata"]["name"]]
@@ -37,9 +38,9 @@ async def delete_released(api: Api, ended: Claim, uids: dict[str, str], user: st
     await _delete(api, unused)
 
 
-async def _requested_by_others(api: Api, ended: Claim, user: str | None) -> set[str]:
+async def _requested_by_others(api: Api, ended: Claim, owner: Names) -> set[str]:
     """Returns the workspaces of the user's other sandboxes. A Workspace's status omits a sandbox that waits for it."""
-    claims = await api.list(CLAIMS, ended.namespace, f"{USER_LABEL}={digest(user)}")
+    claims = await api.list(CLAIMS, ended.namespace, f"{USER_LABEL}={user_digest(owner.policy, owner.user)}")
     others = {claim["metadata"]["uid"] for claim in claims} - {ended.uid}
     if not others:
         return set()
