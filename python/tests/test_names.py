@@ -88,3 +88,17 @@ def test_a_shared_snapshot_is_named_by_its_object(rival: Client, pod: str) -> No
     with pytest.raises(SnapshotNotFoundError):
         rival.mount(pod, SnapshotCopy("copy", "base"), user="ada")
     rival.mount(pod, SnapshotCopy("copy", ObjectName("base")), user="ada")
+
+
+def test_a_deletion_without_a_user_takes_no_users_name_for_an_objects(mounts: Client, pod: str) -> None:
+    name = "ws-" + secrets.token_hex(4)
+    with mounts.mount(pod, Workspace("work", name, size="16Mi"), user="ada"):
+        mounts.snapshot_workspace(name, name=name, user="ada")
+    mallorys = str(adas(name))  # workspaces() returns this if Mallory chooses it as a name
+    for delete in (mounts.delete_snapshot, mounts.delete_workspace):
+        with pytest.raises(PolicyDeniedError):
+            delete(mallorys)
+        with pytest.warns(UserWarning, match="pass user="):
+            delete(name)
+        delete(adas(name))
+    assert name not in [w.name for w in mounts.workspaces(user="ada")]

@@ -14,7 +14,15 @@ from ._bindings import needs_existing_workspace
 from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, timeout_error
 from ._mounts import Workspace
 from ._object_names import Names, plain_text
-from ._retained import Deletion, check_owner, is_of_other_service, refuse_while_forked, until_deleted
+from ._retained import (
+    Deletion,
+    check_deletable_as,
+    check_owner,
+    is_of_other_service,
+    refuse_while_forked,
+    until_deleted,
+    warn_if_user_omitted,
+)
 from ._scope import split_name, who_am_i
 from ._types import Json, Progress, WorkspaceStatus
 from ._writes import naming_arguments
@@ -174,7 +182,9 @@ class Workspaces:
     async def delete(self, workspace: str, user: str | None, *, retain: bool) -> None:
         name, namespace = split_name(workspace, self._namespace, "workspace")
         if not (o := await self._find(name, namespace, user)):
+            await warn_if_user_omitted(self._api, WORKSPACES, namespace, name, Names(self._policy, user))
             return
+        check_deletable_as(o, name)
         if retain and is_temporary(o["spec"]):
             remedy = "To keep its files, call promote() or snapshot_workspace() first. Then omit retain=."
             raise invalid_argument("retain", "the files of a temporary workspace are never retained", remedy=remedy)
