@@ -137,8 +137,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		refuse(w, err)
 		return
 	}
-	// All services without a user have the same ID, so they are distinguished by their policy.
-	transfer := stream{namespace: o.Namespace, user: cmp.Or(o.Spec.UserName(), o.Spec.PolicyName()) + " " + o.Spec.UserID()}
+	transfer := stream{namespace: o.Namespace, user: o.Spec.UserID()}
+	if o.Spec.Author == nil { // A service can name any user, so only the policy distinguishes the users of two services.
+		transfer.user += " " + o.Spec.PolicyName()
+	}
 	if !s.streams.acquire(transfer) {
 		refuse(w, errBusy)
 		return

@@ -357,6 +357,10 @@ func (f *fixture) stalledReaders(t *testing.T) {
 	}
 	other, _ := f.snapshot(t, "ada", map[string]string{"file": ""})
 	must(t, other.Tar(t.Context(), io.Discard, false))
+	other.Spec.Access = v1alpha1.Access{User: "mallory", Policy: "another-service"}
+	if _, err := f.open(t, f.create(t, other, "namesake"), "namesake"); apierrors.IsTooManyRequests(err) {
+		t.Errorf("another service's user with the same name waits for the stalled readers: %v", err)
+	}
 
 	must(t, first.Close())
 	var response io.Reader
