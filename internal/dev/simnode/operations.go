@@ -139,6 +139,12 @@ func (c *Container) BindMount(src, dst string) error {
 	return err
 }
 
+// RemountWritable clears the read-only flag of the mount at path, and keeps its other flags.
+func (c *Container) RemountWritable(path string) error {
+	_, err := c.do(request{Op: opRemount, Path: path})
+	return err
+}
+
 // Unmount unmounts the topmost mount at path, without MNT_DETACH.
 func (c *Container) Unmount(path string) error {
 	_, err := c.do(request{Op: opUnmount, Path: path})

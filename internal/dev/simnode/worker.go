@@ -35,6 +35,7 @@ const (
 	opDrop       = "drop"
 	opMount      = "mount"
 	opBind       = "bind"
+	opRemount    = "remount"
 	opUnmount    = "unmount"
 	opPrivate    = "private"
 	opSpawn      = "spawn"
@@ -81,6 +82,7 @@ func newWorker() *worker {
 		opRootfs:     noResult(func(req request) error { return req.Rootfs.enter() }),
 		opMount:      noResult(mountOne),
 		opBind:       noResult(bindOne),
+		opRemount:    noResult(remountWritable),
 		opUnmount:    noResult(unmountOne),
 		opPrivate:    noResult(makePrivate),
 		opHold:       w.hold,
@@ -225,6 +227,18 @@ func mountOne(req request) error {
 func bindOne(req request) error {
 	if err := unix.Mount(req.Path, req.To, "", unix.MS_BIND, ""); err != nil {
 		return &fs.PathError{Op: "mount", Path: req.To, Err: err}
+	}
+	return nil
+}
+
+func remountWritable(req request) error {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(req.Path, &stat); err != nil {
+		return &fs.PathError{Op: "statfs", Path: req.Path, Err: err}
+	}
+	kept := uintptr(stat.Flags) & (unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC) // their ST_ flags are equal
+	if err := unix.Mount("", req.Path, "", unix.MS_REMOUNT|unix.MS_BIND|kept, ""); err != nil {
+		return &fs.PathError{Op: "mount", Path: req.Path, Err: err}
 	}
 	return nil
 }

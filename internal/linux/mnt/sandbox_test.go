@@ -161,6 +161,9 @@ func TestTheFlagsAreLockedInAUserNamespaceOfTheUser(t *testing.T) {
 	must(t, c.PinPrivate(dir+"/file"))
 	pinned := c.Pinned()
 	must(t, pinned.BindMount(dir, "/tmp"))
+	must(t, pinned.RemountWritable(everywhere("rw")[1])) // so only the lock refuses the next two
+	refused(t, "a remount of it", pinned.RemountWritable(dir), unix.EPERM)
+	refused(t, "a remount of a bind of it", pinned.RemountWritable("/tmp"), unix.EPERM)
 	refused(t, "a write in a bind of it", pinned.WriteFile("/tmp/file", nil, 0o644), unix.EROFS)
 	refused(t, "an unmount of it", pinned.Unmount(dir), unix.EINVAL)
 	must(t, c.Unpin())
