@@ -90,14 +90,15 @@ def test_a_shared_snapshot_is_named_by_its_object(rival: Client, pod: str) -> No
     rival.mount(pod, SnapshotCopy("copy", ObjectName("base")), user="ada")
 
 
-def test_a_deletion_without_a_user_takes_no_users_name_for_an_objects(mounts: Client, pod: str) -> None:
+def test_a_call_without_a_user_takes_no_users_name_for_an_objects(mounts: Client, pod: str) -> None:
     name = "ws-" + secrets.token_hex(4)
     with mounts.mount(pod, Workspace("work", name, size="16Mi"), user="ada"):
         mounts.snapshot_workspace(name, name=name, user="ada")
     mallorys = str(adas(name))  # workspaces() returns this if Mallory chooses it as a name
+    for call in (mounts.delete_snapshot, mounts.delete_workspace, mounts.drop_history, mounts.save_workspace):
+        with pytest.raises(ValueError, match="belongs to a user"):
+            call(mallorys)
     for delete in (mounts.delete_snapshot, mounts.delete_workspace):
-        with pytest.raises(PolicyDeniedError):
-            delete(mallorys)
         with pytest.warns(UserWarning, match="pass user="):
             delete(name)
         delete(adas(name))

@@ -2,8 +2,8 @@
 
 from datetime import datetime
 
-from ._errors import invalid_argument
-from ._object_names import Names, plain_text
+from ._errors import invalid_argument, plain_text
+from ._object_names import Names
 from ._types import Checkpoint, Json
 
 

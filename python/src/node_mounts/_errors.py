@@ -1,8 +1,8 @@
+import re
 from collections.abc import Sequence
 from typing import Any
 
 from . import _reasons
-from ._object_names import plain_text
 
 
 class NodeMountsError(Exception):
@@ -225,3 +225,11 @@ def check_types(argument: str, values: Sequence[object], types: type | tuple[typ
     for value in values:
         if not isinstance(value, types):
             raise invalid_argument(argument, f"one of the {argument} is a {type(value).__name__}", remedy=remedy)
+
+
+_COMMAND_OR_PREFIX = re.compile(r"(`[^`]*`)|\bu--[-.a-z0-9]+?\.[0-9a-f]{24}\.")
+
+
+def plain_text(message: str) -> str:
+    """Replaces derived names with plain ones, except in commands in backticks: kubectl needs the object's name."""
+    return _COMMAND_OR_PREFIX.sub(r"\1", message)

@@ -1,12 +1,13 @@
 """Derives the names of the workspaces and snapshots of a service's users, as docs/reference/object-names.md defines."""
 
 import hashlib
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Self
 
-_COMMAND_OR_PREFIX = re.compile(r"(`[^`]*`)|\bu--[-.a-z0-9]+?\.[0-9a-f]{24}\.")
+from ._errors import invalid_argument
+
+_PREFIX = "u--"
 
 
 class ObjectName(str):
@@ -20,10 +21,15 @@ class ObjectName(str):
 
 def object_name(policy: str, user: str | None, name: str) -> ObjectName:
     """Returns the name of the Workspace or MountSnapshot that a service's user calls `name`."""
-    if not user or isinstance(name, ObjectName):
+    if isinstance(name, ObjectName):
+        return name
+    if not user:
+        if str(name).startswith(_PREFIX):  # a user may have chosen the name of another's object as a plain name
+            remedy = "Pass the plain name with user=, or ObjectName(...) if no user has chosen this string."
+            raise invalid_argument("user", f"`{name}` belongs to a user, but the call names none", remedy=remedy)
         return ObjectName(name)
     digest = hashlib.sha256(str(user).encode()).hexdigest()[:24]
-    return ObjectName(f"u--{policy}.{digest}.{name}")
+    return ObjectName(f"{_PREFIX}{policy}.{digest}.{name}")
 
 
 @dataclass(frozen=True)
@@ -44,15 +50,11 @@ class Names:
     def to_plain(self, name: str) -> str:
         """Is the inverse of `to_object`, and so returns an ObjectName for a name that is not this user's."""
         prefix = self.to_object("")
-        return str(name.removeprefix(prefix)) if name.startswith(prefix) else ObjectName(name)
+        is_own = name.startswith(prefix) if self.user else not name.startswith(_PREFIX)
+        return str(name.removeprefix(prefix)) if is_own else ObjectName(name)
 
 
 def qualified(namespace: str, name: str) -> str:
     """Returns "NAMESPACE/NAME", which is an ObjectName if `name` is one."""
     text = f"{namespace}/{name}"
     return ObjectName(text) if isinstance(name, ObjectName) else text
-
-
-def plain_text(message: str) -> str:
-    """Replaces derived names with plain ones, except in commands in backticks: kubectl needs the object's name."""
-    return _COMMAND_OR_PREFIX.sub(r"\1", message)

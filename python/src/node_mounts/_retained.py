@@ -129,21 +129,15 @@ def check_owner(o: Json, names: Names, kind: str) -> None:
         raise mount_error("PolicyDenied", f"the {kind} {o['metadata']['name']!r} belongs to another user")
 
 
-def check_deletable_as(o: Json, name: str) -> None:
-    """Refuses a user's object that only a plain string names in full: another user may have chosen that string."""
-    is_derived = Names.of(o["spec"]).to_plain(name) != name
-    if name == o["metadata"]["name"] and is_derived and not isinstance(name, ObjectName):
-        error = mount_error("PolicyDenied", f"`{name}` belongs to a user, but the call names none")
-        error.remedy = "Pass its plain name with user=."
-        raise error
-
-
 async def warn_if_user_omitted(api: Api, resource: Resource, namespace: str, name: str, names: Names) -> None:
-    """Follows a deletion that has found nothing. It does not fail, because any user can take that name."""
+    """Follows a deletion that has found nothing. It does not fail, because any user can take that name.
+
+    A namespace can be huge, so this reads one page. That is enough to reveal the mistake during development.
+    """
     if names.user is not None or isinstance(name, ObjectName):
         return
     with suppress(ApiError):  # a deletion needs no right to list
-        for o in await api.list(resource, namespace, ""):
+        for o in await api.first_page(resource, namespace):
             owner = Names.of(o["spec"])
             if owner.policy == names.policy and owner.user and owner.to_object(name) == o["metadata"]["name"]:
                 warnings.warn(f"nothing was deleted: to delete a user's {name!r}, pass user=", stacklevel=1)

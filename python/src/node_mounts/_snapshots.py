@@ -7,10 +7,10 @@ from datetime import timedelta
 
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
 from ._checkpoints import select_checkpoint
-from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, timeout_error
+from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, plain_text, timeout_error
 from ._history import History
-from ._object_names import Names, ObjectName, plain_text, qualified
-from ._retained import Deletion, check_deletable_as, check_owner, until_deleted, warn_if_user_omitted
+from ._object_names import Names, ObjectName, qualified
+from ._retained import Deletion, check_owner, until_deleted, warn_if_user_omitted
 from ._scope import find_access, is_same_user, split_name
 from ._types import Checkpoint, Json, Snapshot
 from ._writes import Races, is_pending, naming_arguments, raise_unless_ready, suffixed_name
@@ -104,7 +104,6 @@ class Snapshots:
         name, namespace = _snapshot_name(snapshot, self._namespace)
         if o := await self._find(names.to_object(name), namespace):
             check_owner(o, names, "snapshot")
-            check_deletable_as(o, name)
             deletion = Deletion(self._api, SNAPSHOTS, o)
             await (deletion.retaining() if retain else deletion.purging())
             await self._until_deleted(o)

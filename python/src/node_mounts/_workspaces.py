@@ -11,12 +11,11 @@ from kubernetes.utils import parse_quantity
 
 from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
 from ._bindings import needs_existing_workspace
-from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, timeout_error
+from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, plain_text, timeout_error
 from ._mounts import Workspace
-from ._object_names import Names, plain_text
+from ._object_names import Names
 from ._retained import (
     Deletion,
-    check_deletable_as,
     check_owner,
     is_of_other_service,
     refuse_while_forked,
@@ -184,7 +183,6 @@ class Workspaces:
         if not (o := await self._find(name, namespace, user)):
             await warn_if_user_omitted(self._api, WORKSPACES, namespace, name, Names(self._policy, user))
             return
-        check_deletable_as(o, name)
         if retain and is_temporary(o["spec"]):
             remedy = "To keep its files, call promote() or snapshot_workspace() first. Then omit retain=."
             raise invalid_argument("retain", "the files of a temporary workspace are never retained", remedy=remedy)
