@@ -90,7 +90,7 @@ kinds:
   image: {enabled: true, allowCached: true, containerdDirs: [/data/containerd]}
 copyOnWrite: {enabled: true, maxPause: 45s}
 pods: {annotationPrefix: example.org, volumeName: other, mountPath: /other, owner: "5:6", sandboxedRuntimes: [a, b]}
-agent: {root: /data/nm/, kubeletDir: /data/kubelet, maxMountsPerPod: 7, maxMountsPerNode: 20000, evictionThreshold: 0, healthPort: 99, logLevel: warn}
+agent: {root: /data/nm/, kubeletDir: /data/kubelet, maxMountsPerPod: 7, maxMountsPerNode: 20000, evictionThreshold: 0, healthPort: 99, logLevel: warn, graceSeconds: 9}
 relay: {host: relay.example.org, allowInsecure: true, caConfigMap: c}
 nodeMountGateway: {enabled: false}
 driver: {gatewayOnly: false}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
@@ -118,7 +119,7 @@ func TestTheAgentRefusesAnotherStoreWhileItHasAWorkspace(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = start(c.after)
-		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err, cmdline.Hint(err)), c.want) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
