@@ -10,7 +10,7 @@ from contextlib import suppress
 from ._api import SNAPSHOTS, Api, ready_condition
 from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import ApiError, NodeMountsError, WaitTimeoutError, WorkspaceWarning, invalid_argument, mount_error
-from ._object_names import Names, qualified
+from ._object_names import Names, ObjectName, qualified
 from ._scope import split_name
 from ._types import Checkpoint, Json, Remains, Rewound
 from ._workspaces import Workspaces, pinned_numbers, warn_of_problems
@@ -226,7 +226,7 @@ class History:
 
     async def _reread(self, o: Json) -> Json:
         name, namespace, uid = (o["metadata"][key] for key in ("name", "namespace", "uid"))
-        current = await self._workspaces.get(f"{namespace}/{name}")
+        current = await self._workspaces.get(qualified(namespace, ObjectName(name)))
         if current["metadata"]["uid"] != uid:  # it may be another user's
             raise mount_error("WorkspaceNotFound", f"the workspace {name!r} was deleted during the call")
         return current

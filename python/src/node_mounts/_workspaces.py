@@ -13,7 +13,7 @@ from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, un
 from ._bindings import needs_existing_workspace
 from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, plain_text, timeout_error
 from ._mounts import Workspace
-from ._object_names import Names
+from ._object_names import Names, ObjectName
 from ._retained import (
     Deletion,
     check_owner,
@@ -48,7 +48,7 @@ class Workspaces:
 
     async def is_opened(self, name: str, namespace: str) -> bool:
         """Reports whether a node is known to have had the workspace, whose base is then final."""
-        o = await self._find(name, namespace)
+        o = await self._find(ObjectName(name), namespace)
         return o is not None and any(key in o["status"] for key in ("record", "lostRecord", "adopted"))
 
     async def is_retained(self, name: str, namespace: str) -> bool:
@@ -75,7 +75,7 @@ class Workspaces:
     async def _require(self, name: str, namespace: str, target: str) -> None:
         """Raises WorkspaceNotFound unless the workspace exists."""
         try:
-            o = await self._find(name, namespace)
+            o = await self._find(ObjectName(name), namespace)
         except ApiError as error:
             if error.reason == "Forbidden":  # the caller may mount it all the same, and the controller checks the name
                 return
@@ -97,14 +97,14 @@ class Workspaces:
             is_behind = o["status"].get("record", 0) < mount.get("awaitedRecord", 0)
             return not is_behind and o["status"].get("writer") != writer
 
-        if o := await self._find(name, namespace):
+        if o := await self._find(ObjectName(name), namespace):
             with unless_not_found():  # a deletion waits for the final save
                 await self.wait(o, is_stored, "the final save")
 
     async def warn_of_loss(self, name: str, namespace: str) -> None:
         """Follows the wait for a final save. A takeover ends that wait too, and only the Workspace reports it."""
         with suppress(ApiError):  # the unmount has succeeded, also for a caller who may not read Workspaces
-            if o := await self._find(name, namespace):
+            if o := await self._find(ObjectName(name), namespace):
                 warn_of_problems(o, f"workspace {name}: ")
 
     def report(self, name: str, state: Json, counts: Json) -> None:
