@@ -9,7 +9,7 @@ from agent import Agent
 from cluster import Cluster, until
 from transports import LosesResponse
 
-from node_mounts import ApiError, Bucket, Client, Git, Home, PolicyDeniedError, Workspace
+from node_mounts import ApiError, Bucket, Client, Git, Home, Workspace, object_name
 from node_mounts._api import Api
 from node_mounts._servers import Server, ServerMounts
 from node_mounts._sync import run_blocking
@@ -121,9 +121,11 @@ def test_users_with_one_pod_name_share_no_workspace(served: Cluster, mounts: Cli
 
     mount_home("ada", adas)
     mounts.unmount(pod, "jovyan")
-    with pytest.raises(PolicyDeniedError, match="another user"):
-        mount_home("bob", bobs)
-    assert not agent.granted()
+    mount_home("bob", bobs)
+    assert sorted(str(w.user) for w in mounts.workspaces() if w.name == pod) == ["ada", "bob"]
+    assert [m["workspace"].partition("@")[0] for m in agent.granted().values()] == [
+        object_name("assistants", "bob", pod)
+    ]
 
 
 def test_at_the_limit_a_new_group_displaces_no_folder(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
