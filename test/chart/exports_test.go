@@ -1,6 +1,7 @@
 package chart
 
 import (
+	"encoding/json"
 	"slices"
 	"testing"
 
@@ -20,6 +21,23 @@ func exportAuthors(t *testing.T, o collection) {
 	o.add(t, ada, "adas", o.spec("", "ada", nil))
 	o.add(t, user{name: "hub"}, "hubs", o.spec("", "", fields{"policy": "hub", "user": "ada"}))
 	ownership(t, o)
+	exportRedirects(t, o)
+}
+
+// exportRedirects checks that the workspace controller's token cannot make a reader send an export's token elsewhere.
+func exportRedirects(t *testing.T, o collection) {
+	api := o.api(t, workspaceController())
+	stored, err := api.Get().AbsPath(mountsAPI, "namespaces", o.namespace, o.resource, "adas").DoRaw(t.Context())
+	ok(t, err)
+	var export fields
+	ok(t, json.Unmarshal(stored, &export))
+	for service, refusal := range map[string]string{
+		namespace + "/" + fullname + "-workspaces": "",
+		runtimes + "/thief":                        "only its own Service",
+	} {
+		export["status"] = fields{"service": service}
+		verdict(t, o.dryRun(t, api.Put(), "adas/status", export), refusal)
+	}
 }
 
 func TestThePortOfExportsAdmitsNoPodOfAServedNamespace(t *testing.T) {

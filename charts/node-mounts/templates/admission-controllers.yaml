@@ -109,7 +109,7 @@ spec:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
         operations: [UPDATE, DELETE]
-        resources: [workspaces, mountsnapshots]
+        resources: [workspaces, mountsnapshots, mountexports/status]
   matchConditions:
     - name: comes-from-the-workspace-controller
       expression: request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }}
@@ -135,6 +135,12 @@ spec:
         oldObject.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers))
       reason: Forbidden
       message: "the workspace controller of node-mounts may change only its own finalizers of this object, and the annotation mounts.datalayer.io/store-id: this request needs another account"
+    # A reader sends the token of its export to the Service in the status, which could then fetch the files itself.
+    - expression: >-
+        request.resource.resource != "mountexports" ||
+        dyn(object).?status.?service.orValue("") == {{ printf "%s/%s" .Release.Namespace $name | toJson }}
+      reason: Forbidden
+      message: "the workspace controller of node-mounts may name only its own Service in a MountExport: this request needs another account"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "workspaces" "actions" $actions) }}
 {{- end }}
 {{- end }}
