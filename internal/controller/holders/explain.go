@@ -192,6 +192,9 @@ func (c *reconciliation) explainUnbound(claim *corev1.PersistentVolumeClaim) obs
 	return failed("the claim %s is still not bound: `kubectl describe pvc %s -n %s` shows what it waits for", claim.Name, claim.Name, claim.Namespace).asTransient()
 }
 
+// cannotPull starts the message of every failed pull.
+const cannotPull = "kubelet cannot pull "
+
 // pullBackOff matches what kubelet puts before the last pull's error while it backs off.
 var pullBackOff = regexp.MustCompile(`^Back-off pulling image "[^"]*"(: \w+: )?`)
 
@@ -205,14 +208,14 @@ func (c *reconciliation) explainWaiting(h *corev1.Pod, waiting *corev1.Container
 		return failed("kubelet cannot start the holder's container: %s; %s", quote(waiting.Reason, waiting.Message), remedy)
 	}
 	cause := quote(pullBackOff.ReplaceAllString(waiting.Message, ""))
-	if cause == "" && c.pending.exists() { // an older kubelet does not repeat the error
+	if cause == "" && strings.HasPrefix(c.pending.Message, cannotPull) { // an older kubelet does not repeat the error
 		return c.pending
 	}
 	cause = cmp.Or(cause, waiting.Reason)
 	if c.key.Kind != grant.KindImage || isAboutOwnImage(waiting.Message, imageOf(h), c.key.Name) {
-		return failed("kubelet cannot pull the holder's own image %s: %s; set the chart's holders.image to one that nodes can pull without a Secret", imageOf(h), cause)
+		return failed(cannotPull+"the holder's own image %s: %s; set the chart's holders.image to one that nodes can pull without a Secret", imageOf(h), cause)
 	}
-	return newObstacle(grant.CodePullFailed, "kubelet cannot pull %s: %s; %s", c.key.Name, cause, c.pullRemedy())
+	return newObstacle(grant.CodePullFailed, cannotPull+"%s: %s; %s", c.key.Name, cause, c.pullRemedy())
 }
 
 // pullRemedy also covers an image that was loaded into the node. The error cannot tell that case apart, because registries

@@ -106,3 +106,19 @@ func TestADroppedImageVolumeIsExplained(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 }
+
+func TestAPullErrorWithoutACauseRepeatsOnlyAnEarlierPullError(t *testing.T) {
+	c := reconciliation{shared: &shared{}, state: &state{}, key: holder.Key{Kind: grant.KindImage, Name: "tools"}}
+	h := &corev1.Pod{Spec: corev1.PodSpec{Containers: []corev1.Container{{Name: holder.Container, Image: "busybox:1"}}}}
+	backOff := &corev1.ContainerStateWaiting{Reason: "ImagePullBackOff", Message: `Back-off pulling image "tools"`}
+
+	// A busy controller sees none of the states between these two.
+	c.pending = c.explainUnscheduled(h, nil)
+	if got := c.explainWaiting(h, backOff); got.Code != grant.CodePullFailed {
+		t.Errorf("after the wait for the scheduler: %v", got)
+	}
+	c.pending = c.explainWaiting(h, &corev1.ContainerStateWaiting{Reason: "ErrImagePull", Message: "401 Unauthorized"})
+	if got := c.explainWaiting(h, backOff); got != c.pending {
+		t.Errorf("after a pull error: %v", got)
+	}
+}
