@@ -65,7 +65,7 @@ func newSharedNode(t *testing.T, c *cluster, api client.Client, git agenttest.Co
 	s := &sharedNode{ada: w, store: filepath.Join(w.n.SharedVolume, storedir.Root)}
 	must(t, os.MkdirAll(s.store, 0o700))
 	port := ports.Reserve(t)
-	s.controllerLog = w.startControllers(c, "--root="+s.store, "--exports-service=default/workspaces", "--exports-listen=127.0.0.1:"+port)
+	s.controllerLog = w.startControllers(c, sharesNodes, "--root="+s.store, "--exports-service=default/workspaces", "--exports-listen=127.0.0.1:"+port)
 	c.server.AddService(t, "workspaces", "exports", port)
 	own := &v1alpha1.MountPolicy{}
 	own.Name = w.n.name

@@ -39,6 +39,39 @@ import (
 //soak:also saves
 func TestTheStatusOfAWorkspace(t *testing.T) {
 	t.Parallel()
+	c, api := newWorkspaceCluster(t)
+	for name, story := range map[string]func(*workspaceWorld){
+		"it is not saved without a working agent":       workspaceWithoutAgent,
+		"a recreated Node does not disarm the takeover": nodeIsRecreated,
+		"a node with an empty disk gives it up":         nodeLosesItsDisk,
+		"one bad byte costs one file":                   oneByteIsDamaged,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			story(newWorkspaceWorld(t, c, api, sharesNodes))
+		})
+	}
+	t.Run("its store is a bucket, which fails at times", func(t *testing.T) {
+		t.Parallel()
+		workspaceInABucket(t, c, api)
+	})
+	t.Run("hostile trees harm no other user", func(t *testing.T) {
+		t.Parallel()
+		hostileTreesHarmNoOtherUser(t, c, api)
+	})
+}
+
+// This test needs an API server of its own, because the controllers also react to other tests' Nodes and MountPolicies.
+func TestSavesAreReportedAndIdleWorkspacesCauseNoRequest(t *testing.T) {
+	t.Parallel()
+	c, api := newWorkspaceCluster(t)
+	idleWorkspaces(newWorkspaceWorld(t, c, api))
+}
+
+// sharesNodes is a flag for workspace controllers that share an API server, and would remove each other's annotations.
+const sharesNodes = "--max-node-protection=0"
+
+func newWorkspaceCluster(t *testing.T) (*cluster, client.Client) {
 	c := newCluster(t)
 	_, err := envtest.InstallCRDs(c.server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
 	must(t, err)
@@ -50,27 +83,7 @@ func TestTheStatusOfAWorkspace(t *testing.T) {
 	all := []string{"*"}
 	c.server.User(t, "controller", rbacv1.PolicyRule{APIGroups: all, Resources: all, Verbs: all})
 	c.createWorkspaceAccount(t, api)
-
-	for name, story := range map[string]func(*workspaceWorld){
-		"saves are reported, and idle ones cause no request": idleWorkspaces,
-		"it is not saved without a working agent":            workspaceWithoutAgent,
-		"a recreated Node does not disarm the takeover":      nodeIsRecreated,
-		"a node with an empty disk gives it up":              nodeLosesItsDisk,
-		"one bad byte costs one file":                        oneByteIsDamaged,
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			story(newWorkspaceWorld(t, c, api))
-		})
-	}
-	t.Run("its store is a bucket, which fails at times", func(t *testing.T) {
-		t.Parallel()
-		workspaceInABucket(t, c, api)
-	})
-	t.Run("hostile trees harm no other user", func(t *testing.T) {
-		t.Parallel()
-		hostileTreesHarmNoOtherUser(t, c, api)
-	})
+	return c, api
 }
 
 // workspaceWorld is a node whose Pod has mounted a workspace at the target "w". The test plays kubelet for the Node and
@@ -148,12 +161,12 @@ func (w *workspaceWorld) bindWorkspace() {
 	must(w.t, w.api.Create(w.t.Context(), w.binding))
 }
 
-func newWorkspaceWorld(t *testing.T, c *cluster, api client.Client) *workspaceWorld {
+func newWorkspaceWorld(t *testing.T, c *cluster, api client.Client, controllerFlags ...string) *workspaceWorld {
 	w := newNodeWithPod(t, c, api)
 	w.startAgent(agentOptions{podUID: string(w.agentPod.UID)})
 	store := filepath.Join(w.n.SharedVolume, storedir.Root)
 	must(t, os.MkdirAll(store, 0o700))
-	w.startControllers(c, "--root="+store)
+	w.startControllers(c, append(controllerFlags, "--root="+store)...)
 	w.bindWorkspace()
 	w.awaitStatus("the mount", func(s v1alpha1.WorkspaceStatus) bool { return s.Writer != "" && w.copyAt("w").Mounted })
 	w.write("w/saved")
