@@ -26,7 +26,6 @@ FROM scratch AS root
 COPY --from=build /layout/ /
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/.node-mounts/bin
 ENV HOME=/root
-ENV NODE_MOUNTS_ROOT=/mnt/datalayer/rootfs
 ARG VERSION=unknown
 ARG REVISION=unknown
 LABEL org.opencontainers.image.description="Makes a mount the root filesystem of a container that is already running"

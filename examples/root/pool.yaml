@@ -11,7 +11,7 @@ spec:
       hostUsers: false                # root in the Pod is not root on the node
       automountServiceAccountToken: false
       securityContext:
-        runAsUser: 0                  # to install packages: sudo does not work
+        runAsUser: 0                  # so that commands can run as the image's USER, or as any other
         runAsGroup: 0
         seccompProfile: {type: RuntimeDefault}
       initContainers:
@@ -21,21 +21,19 @@ spec:
           resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {cpu: 1, memory: 256Mi}}
           volumeMounts:
             - {name: programs, mountPath: /opt/node-mounts}
-        - name: wait-for-mounts       # prepares the volume "state", creates this Pod's token, and waits until its node can mount
+        - name: wait-for-mounts       # creates this Pod's token, and waits until its node can mount
           image: ghcr.io/datalayer/node-mounts:0.1.0   # the chart's image
-          command: [node-mounts-sandbox, root, init, --]
-          args: [node-mounts-sandbox, runtime, init, --public-key-file=/public/key, --pod-uid=$(POD_UID)]
+          command: [node-mounts-sandbox, runtime, init, --public-key-file=/public/key, --pod-uid=$(POD_UID)]
           env: [{name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {requests: {cpu: 50m, memory: 64Mi}, limits: {cpu: 1, memory: 256Mi}}
           volumeMounts:
             - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer, readOnly: true}
             - {name: programs, mountPath: /opt/node-mounts}
-            - {name: state, mountPath: /state}
             - {name: public-key, mountPath: /public}
       containers:
         - name: sandbox
-          image: ghcr.io/datalayer/node-mounts-root:0.1.0   # symlinks into the mount "rootfs"
+          image: ghcr.io/datalayer/node-mounts-root:0.1.0   # the mount "rootfs" replaces it
           command: [node-mounts-sandbox, root, start, --]
           args:
             - node-mounts-sandbox
@@ -48,8 +46,8 @@ spec:
           readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
           livenessProbe: {httpGet: {path: /v1/health, port: 8080}, timeoutSeconds: 10, failureThreshold: 6}
           securityContext:
-            readOnlyRootFilesystem: true               # a write outside the workspace fails, and so is not lost
-            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true               # this concerns only the root image
+            allowPrivilegeEscalation: true             # for sudo
             capabilities: {drop: [NET_RAW, MKNOD]}     # with NET_RAW, a sandbox could intercept its neighbors' tokens
           resources:
             requests: {cpu: 50m, memory: 128Mi}        # of an idle Pod; raise them to what your users need

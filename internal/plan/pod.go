@@ -71,6 +71,7 @@ type VolumeMount struct {
 	SubPath         bool
 	ReadOnly        bool
 	HostToContainer bool // mountPropagation HostToContainer or Bidirectional
+	TakesRoot       bool // the container mounts a volume at rootfs.StateDir
 }
 
 // RunsOnce reports whether the container exits before the Pod's application starts.

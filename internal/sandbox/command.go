@@ -71,6 +71,9 @@ The error is also the container's termination message, which kubectl describe po
 	return root
 }
 
+// runAsTool is the PersistentPreRun of a command that does not use --volume, and whose failure does not end the container.
+func (o *options) runAsTool(*cobra.Command, []string) { o.terminationLog = os.DevNull }
+
 // checkVolume rejects a path at which no mount can ever appear.
 func (o *options) checkVolume() error {
 	const hint = "set --volume to the container's mountPath of the gateway volume"

@@ -21,7 +21,7 @@ import (
 func newExec(o *options) *cobra.Command {
 	var timeout time.Duration
 	var envFrom []string
-	var chdir string
+	var chdir, runAs string
 	cmd := &cobra.Command{
 		Use:   "exec [flags] [TARGET...] -- COMMAND [ARG...]",
 		Short: "Wait for the targets, then run a command",
@@ -31,8 +31,8 @@ in a warm pool, whose Pods must be ready before their mounts are granted.
 If $HOME is in one of the targets, the command starts there. Set the container's
 workingDir to /, because a runtime cannot start in a directory that is not mounted yet.
 
-In the root image, it also waits for the target rootfs. The command then gets the ENV
-and the WORKDIR of that mount's image.`,
+In the root image, it also waits for the target rootfs. The command then gets the ENV,
+the WORKDIR and the USER of that mount's image.`,
 		Example: `  node-mounts-sandbox exec --volume=/home --env-from=keys jovyan -- jupyter lab`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			dash := cmd.ArgsLenAtDash()
@@ -46,7 +46,7 @@ and the WORKDIR of that mount's image.`,
 			if err := w.wait(cmd.Context()); err != nil {
 				return err
 			}
-			defaultDir, err := prepareStart(w)
+			defaultDir, as, err := prepareStart(w, runAs)
 			if err != nil {
 				return err
 			}
@@ -55,30 +55,37 @@ and the WORKDIR of that mount's image.`,
 					return fmt.Errorf("--env-from %s: %w", target, err)
 				}
 			}
-			return execIn(cmp.Or(chdir, defaultDir), args[dash:])
+			return execIn(cmp.Or(chdir, defaultDir), as, args[dash:])
 		},
 	}
 	f := cmd.Flags()
 	f.DurationVar(&timeout, "timeout", 0, "fail after this long; 0 waits forever")
 	f.StringArrayVar(&envFrom, "env-from", nil, "also wait for this `target` of the kind secret, and set its keys as environment variables; repeatable")
 	f.StringVar(&chdir, "chdir", "", "the command's working `directory`")
+	f.StringVar(&runAs, "run-as", "", runAsUsage)
 	return cmd
 }
 
-// prepareStart follows the wait. It returns the command's default directory, or "" for that of the container.
-func prepareStart(w waiter) (dir string, err error) {
+const runAsUsage = "run as this `user` or user:group, by name or number; the container must run as root"
+
+// prepareStart follows the wait. It returns the command's user, and its default directory, or "" for that of the container.
+func prepareStart(w waiter, runAs string) (dir string, as account, err error) {
 	if isRootContainer() {
-		r, err := enterRoot(nil)
+		r, err := openRoot()
 		if err != nil {
-			return "", err
+			return "", as, err
 		}
-		warn(w.log, findUnlinked())
 		dir = r.startDir(w.log)
+		if as, err = r.prepareCommand(cmp.Or(runAs, r.user()), nil); err != nil {
+			return "", as, err
+		}
+	} else if as, err = findAccount(runAs); err != nil {
+		return "", as, err
 	}
 	if home := os.Getenv("HOME"); isInTargets(home, w.volume, w.targets) {
-		return home, nil
+		return home, as, nil
 	}
-	return dir, nil
+	return dir, as, nil
 }
 
 // isInTargets reports whether dir is in one of the targets of a volume.
@@ -141,7 +148,7 @@ func readFiles(dir string) (map[string]string, error) {
 }
 
 // execIn replaces this process with argv, in dir unless that is "".
-func execIn(dir string, argv []string) error {
+func execIn(dir string, as account, argv []string) error {
 	if dir != "" {
 		absolute, err := filepath.Abs(dir)
 		if err != nil {
@@ -150,10 +157,13 @@ func execIn(dir string, argv []string) error {
 		if err := os.Chdir(dir); err != nil {
 			return err
 		}
-		// With this, `pwd` shows /testbed, and not where that symlink leads.
+		// With this, `pwd` shows this path, and not where a symlink in it leads.
 		if err := os.Setenv("PWD", absolute); err != nil {
 			return err
 		}
+	}
+	if err := as.become(); err != nil {
+		return err
 	}
 	program, err := exec.LookPath(argv[0])
 	if err != nil {

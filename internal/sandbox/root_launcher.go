@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -13,14 +14,16 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
+	"github.com/moby/sys/user"
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
+	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
 // exitStatus is that of the launcher's command, which has reported its own error.
@@ -32,80 +35,65 @@ func (s exitStatus) Error() string {
 
 // launch is the first process of a container of the root image. It uses no file of the mount, so that can be rewound.
 func launch(ctx context.Context, volume string, argv []string, log io.Writer) error {
-	if err := checkTemplate(volume); err != nil {
+	table, err := mnt.ReadMountinfo("/proc/self/mountinfo")
+	if err != nil {
+		return fmt.Errorf("read the mount table: %w", err)
+	}
+	if err := checkTemplate(volume, table); err != nil {
 		return err
 	}
-	// The next container of this Pod must start as this one has. If that fails here, it tries again.
-	defer func() { _ = replaceSymlink(rootStateDir, switchName, rootfs.PodDir) }()
-	if err := checkMountTable(); err != nil {
+	if runsInGVisor() {
+		allowed, err := nest()
+		if err != nil {
+			return err
+		}
+		return supervise(ctx, argv, allowed, func() error { return followRoot(ctx, pivot.Volumes(table), log) })
+	}
+	if err := os.Chdir(rootfs.LauncherDir); err != nil { // a pivot would move a working directory of "/" into the root
 		return err
 	}
-	var completion sync.WaitGroup
-	defer completion.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	// The commands of exec and runtime complete the root themselves, so this is for those of `kubectl exec`.
-	completion.Go(func() { completeOnceMounted(ctx, volume, log) })
-	return supervise(ctx, argv)
+	return supervise(ctx, argv, boundingSet(), func() error {
+		warn(log, awaitRoot(ctx, volume)) // for `kubectl exec`: other commands fill /run themselves
+		return nil
+	})
 }
 
 // checkTemplate finds the mistakes of a Pod's template while the Pod is still in its pool.
-func checkTemplate(volume string) error {
+func checkTemplate(volume string, table []mnt.Mount) error {
 	if err := checkRootContainer(); err != nil {
 		return err
 	}
-	if volume != grant.DefaultMountPath {
-		return cmdline.Usage(fmt.Errorf("the root image's symlinks do not lead to %s", volume), "mount the gateway volume at "+grant.DefaultMountPath)
+	// A container that restarts can be in its root before it gets here.
+	if err := pivot.CheckRootImage(); err != nil && !isInRoot() {
+		return cmdline.Usage(fmt.Errorf("%w, and what is written there would be lost", err), "set securityContext.readOnlyRootFilesystem: true")
 	}
-	for _, dir := range []string{rootStateDir, runDir} {
+	if volume != grant.DefaultMountPath {
+		return cmdline.Usage(fmt.Errorf("a root cannot come from %s", volume), "mount the gateway volume at "+grant.DefaultMountPath)
+	}
+	for _, dir := range []string{rootfs.StateDir, runDir} {
 		if err := unix.Access(dir, unix.W_OK); err != nil {
 			return cmdline.Usage(fmt.Errorf("write to %s: %w", dir, err), "mount an emptyDir there")
 		}
 	}
-	if _, err := os.Readlink(filepath.Join(rootStateDir, switchName)); err != nil {
-		return cmdline.Usage(fmt.Errorf("%s has not been prepared: %w", rootStateDir, err), "run `root init` in an init container that has that volume")
+	if runsInGVisor() {
+		return checkGVisor(table)
 	}
-	return nil
-}
-
-// checkMountTable refuses a volume that would disappear when /etc, /tmp and /var switch to the mount, and anything that
-// the container runtime has mounted inside the root, where it would take writes that are never saved.
-func checkMountTable() error {
-	mounts, err := mnt.ReadMountinfo("/proc/self/mountinfo")
+	uids, err := user.CurrentProcessUIDMap()
 	if err != nil {
-		return fmt.Errorf("read the mount table: %w", err)
+		return fmt.Errorf("read the mapping of user IDs: %w", err)
 	}
-	for _, m := range mounts {
-		if strings.HasPrefix(m.Point, rootfs.Path+"/") {
-			return cmdline.WithHint(fmt.Errorf("the container runtime has covered %s", m.Point),
-				"this can follow a container that was killed, and the next restart repairs it")
-		}
-		path, isBeneath := strings.CutPrefix(m.Point, rootfs.PodDir)
-		isPodFile := slices.Contains(rootfs.PodFiles(), strings.TrimPrefix(path, "/etc/"))
-		if isBeneath && !isPodFile {
-			return cmdline.Usage(fmt.Errorf("the root would hide the volume at %s", path), "mount it beneath "+runDir+", or at a new top-level directory")
-		}
+	if isNodeNamespace := len(uids) == 1 && uids[0].Count == math.MaxUint32; isNodeNamespace {
+		return cmdline.Usage(errors.New("a root needs a user namespace or gVisor"), "set hostUsers: false, or the runtimeClassName of gVisor")
 	}
 	return nil
 }
 
-// completeOnceMounted returns when the root is complete. It logs why a mount cannot be the root, and waits for another.
-func completeOnceMounted(ctx context.Context, volume string, log io.Writer) {
-	logged := ""
-	for status := range watchStatus(ctx, volume, waitInterval) {
-		if !slices.Contains(status.Mounted, rootfs.Target) {
-			continue
-		}
-		_, err := openRoot()
-		if err == nil {
-			warn(log, findUnlinked())
-			return
-		}
-		if err.Error() != logged {
-			cmdline.Print(log, err, cmdline.Hint)
-			logged = err.Error()
-		}
+func checkGVisor(table []mnt.Mount) error {
+	isReadOnlyGateway := func(m mnt.Mount) bool { return m.Point == grant.DefaultMountPath && m.Flags&mnt.ReadOnly != 0 }
+	if slices.ContainsFunc(table, isReadOnlyGateway) {
+		return cmdline.Usage(errors.New("under gVisor, the root would be read-only"), "remove readOnly from the volumeMount of the gateway volume")
 	}
+	return nil
 }
 
 // warn prints a problem that stops nothing, unless it is nil.
@@ -117,7 +105,9 @@ func warn(log io.Writer, problem error) {
 
 // supervise runs a command, or nothing, until that or a signal ends it. Meanwhile it reaps the processes that have lost
 // their parent: a daemon that stays a zombie looks alive to whoever finds its PID file, and so cannot be started again.
-func supervise(ctx context.Context, argv []string) error {
+//
+// The command gets at most the allowed capabilities. background runs beside it, and its error ends the supervision.
+func supervise(ctx context.Context, argv []string, allowed capabilities, background func() error) error {
 	// Signals are dropped while their channel is full, and a burst of exits must not displace a SIGTERM.
 	exited, forwarded := make(chan os.Signal, 1), make(chan os.Signal, 1)
 	signal.Notify(exited, unix.SIGCHLD)
@@ -129,17 +119,18 @@ func supervise(ctx context.Context, argv []string) error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("become the reaper of orphans: %w", err)
 	}
-	var child *os.Process
-	if len(argv) > 0 {
-		cmd := exec.Command(argv[0], argv[1:]...)
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-		if err := cmd.Start(); err != nil {
-			return cmdline.WithHint(err, "start a program of the root through `"+binaryName+" exec --`, which waits for the mount")
-		}
-		child = cmd.Process
+	child, err := startChild(argv, allowed)
+	if err != nil {
+		return err
 	}
+	backgroundResult := make(chan error, 1)
+	go func() { backgroundResult <- background() }()
 	for {
 		select {
+		case err := <-backgroundResult:
+			if err != nil {
+				return err
+			}
 		case received := <-forwarded:
 			if child == nil {
 				return nil
@@ -151,6 +142,25 @@ func supervise(ctx context.Context, argv []string) error {
 			}
 		}
 	}
+}
+
+// startChild returns nil if argv is empty.
+func startChild(argv []string, allowed capabilities) (*os.Process, error) {
+	if len(argv) == 0 {
+		return nil, nil
+	}
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	err := thread.RunDisposable(func() error {
+		if err := allowed.limitChildren(); err != nil {
+			return err
+		}
+		if err := cmd.Start(); err != nil {
+			return cmdline.WithHint(err, "start a program of the root through `"+binaryName+" exec --`, which waits for the mount")
+		}
+		return nil
+	})
+	return cmd.Process, err
 }
 
 // reap waits for all processes that have exited. If child is one of them, err is its exitStatus, or nil for success.
@@ -181,7 +191,7 @@ func listRootProcesses() ([]string, error) {
 	}
 	var processes []string
 	for _, entry := range entries {
-		if _, err := strconv.Atoi(entry.Name()); err != nil {
+		if pid, err := strconv.Atoi(entry.Name()); err != nil || pid == 1 {
 			continue
 		}
 		dir := filepath.Join("/proc", entry.Name())

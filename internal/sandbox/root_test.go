@@ -22,22 +22,22 @@ import (
 )
 
 const (
-	rootProgram  = "/.node-mounts/bin/node-mounts-sandbox"
-	rootStateDir = "/.node-mounts/volumes/state"
+	rootProgram = "/.node-mounts/bin/node-mounts-sandbox"
 	// machineDir is where a rootContainer has this machine's programs and libraries.
 	machineDir = "/machine"
 )
 
-// rootContainer is a chroot of the root image, with the volumes of examples/root/pool.yaml. The image of its mount has
-// this machine's programs, and the test stands in for the node agent. test/e2e has real containers and images.
+// rootContainer is a chroot of the root image, with the volumes of examples/root/pool.yaml. The test stands in for the node
+// agent, and turns that same directory into a root with this machine's programs. test/e2e has real containers and pivots.
 type rootContainer struct {
-	t   *testing.T
-	dir string
+	t         *testing.T
+	dir       string
+	hostUsers bool
 }
 
 func newRootContainer(t *testing.T) rootContainer {
 	t.Helper()
-	c := rootContainer{t, emptyVolume(t)}
+	c := rootContainer{t: t, dir: emptyVolume(t)}
 	startProcess(t, "/", nil, "root", "lay-out", c.dir).exits(0, "")
 	self, err := os.Executable()
 	must(t, err)
@@ -53,11 +53,10 @@ func newRootContainer(t *testing.T) rootContainer {
 			must(t, errors.Join(err, unix.Mount("", point, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY, "")))
 		}
 	}
-	for _, dir := range []string{"/run", rootStateDir, grant.DefaultMountPath} {
+	for _, dir := range []string{"/run", rootfs.StateDir, grant.DefaultMountPath} {
 		must(t, unix.Mount("test", c.dir+dir, "tmpfs", 0, ""))
 	}
 	c.report(statusfile.Status{})
-	startProcess(t, c.dir+grant.DefaultMountPath, nil, "root", "init", "--state-dir", c.dir+rootStateDir, "--", "echo", "next").exits(0, "next")
 	return c
 }
 
@@ -75,21 +74,23 @@ func (c rootContainer) report(status statusfile.Status) {
 // mount provides a root with these files. Each contains its name.
 func (c rootContainer) mount(config rootfs.Config, files ...string) {
 	c.t.Helper()
-	dir := c.dir + rootfs.Path
-	for _, name := range append(rootfs.Directories(), "run/lock") {
-		must(c.t, os.MkdirAll(filepath.Join(dir, name), 0o755))
-	}
+	must(c.t, unix.Mount("", c.dir, "", unix.MS_REMOUNT|unix.MS_BIND, ""))
+	dir := c.t.TempDir()
+	must(c.t, unix.Mount(c.dir, dir, "", unix.MS_BIND, ""))
+	defer func() { must(c.t, unix.Unmount(dir, unix.MNT_DETACH)) }()
 	for _, name := range []string{"/bin", "/lib", "/lib64", "/usr"} {
-		must(c.t, errors.Join(os.Remove(dir+name), os.Symlink(machineDir+name, dir+name)))
+		must(c.t, os.Symlink(machineDir+name, dir+name))
 	}
 	for _, name := range files {
 		must(c.t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
 		must(c.t, os.WriteFile(filepath.Join(dir, name), []byte(name), 0o644))
 	}
-	must(c.t, os.WriteFile(dir+"/etc/passwd", []byte("root:x:0:0::/home/admin:/bin/sh\n"), 0o644))
+	must(c.t, os.WriteFile(dir+"/etc/passwd", []byte("root:x:0:0::/home/admin:/bin/sh\nada:x:7:8::/home/ada:/bin/sh\n"), 0o644))
+	must(c.t, os.WriteFile(dir+"/etc/group", []byte("staff:x:50:ada\n"), 0o644))
 	text, err := json.Marshal(config)
 	must(c.t, err)
-	must(c.t, os.WriteFile(filepath.Join(dir, rootfs.ConfigName), text, 0o644))
+	must(c.t, os.WriteFile(dir+rootfs.ConfigFile, text, 0o644))
+	must(c.t, unix.Mount(dir, c.dir+rootfs.BindDir, "", unix.MS_BIND, ""))
 	c.report(statusfile.Status{Mounted: []string{rootfs.Target}})
 }
 
@@ -99,6 +100,10 @@ func (c rootContainer) start(env []string, args ...string) process {
 	cmd := exec.CommandContext(c.t.Context(), rootProgram, args...)
 	cmd.Args[0], cmd.Env, cmd.Dir = program, append(sandbox.RootImageEnv(), env...), "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: c.dir}
+	if !c.hostUsers {
+		ids := []syscall.SysProcIDMap{{Size: 65536}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: c.dir, Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true}
+	}
 	output, err := cmd.StdoutPipe()
 	must(c.t, err)
 	cmd.Stderr = cmd.Stdout
@@ -109,7 +114,7 @@ func (c rootContainer) start(env []string, args ...string) process {
 // command is one of sandboxd's.
 func (c rootContainer) command(script string, env []string, args ...string) process {
 	c.t.Helper()
-	env = append(env, "NODE_MOUNTS_VOLUME="+grant.DefaultMountPath, "NODE_MOUNTS_STATE_DIR="+rootStateDir, "NODE_MOUNTS_COMMAND="+script)
+	env = append(env, "NODE_MOUNTS_VOLUME="+grant.DefaultMountPath, "NODE_MOUNTS_STATE_DIR="+rootfs.StateDir, "NODE_MOUNTS_COMMAND="+script)
 	return c.start(env, slices.Concat([]string{"runtime", "run", "--workdir", rootfs.Target}, args)...)
 }
 
@@ -129,43 +134,30 @@ func TestTheRootImageIsBuiltWithTheVariablesThatTheLauncherExpects(t *testing.T)
 	}
 }
 
-func TestTheLauncherRefusesAContainerThatCouldLoseFiles(t *testing.T) {
+func TestTheLauncherRefusesAContainerThatCouldGetNoRoot(t *testing.T) {
 	startProcess(t, emptyVolume(t), nil, "root", "start").exits(2, "does not run the root image")
 	c := newRootContainer(t)
-	c.mount(rootfs.Config{})
 	c.start(nil, "root", "start").exits(2, "readOnlyRootFilesystem: true")
-	c.command("echo ran", nil).exits(2, "readOnlyRootFilesystem: true")
-
-	settings := c.dir + rootfs.PodDir + "/etc/settings"
-	must(t, os.Mkdir(settings, 0o755))
-	must(t, unix.Mount("test", settings, "tmpfs", 0, ""))
 	c.makeReadOnly()
-	c.start(nil, "root", "start").exits(2, "would hide the volume at /etc/settings")
-	must(t, unix.Unmount(settings, 0))
-	must(t, unix.Mount("gVisor's", c.dir+rootfs.Path+"/tmp", "tmpfs", 0, ""))
-	c.command("true", nil).exits(0, "")
-	c.start(nil, "root", "start").exits(1, "has covered "+rootfs.Path+"/tmp")
-	if target, err := os.Readlink(c.dir + rootStateDir + "/switch"); target != rootfs.PodDir {
-		t.Errorf("the next container would start with %q, %v", target, err)
-	}
-	must(t, os.Remove(c.dir+rootStateDir+"/switch"))
-	c.start(nil, "root", "start").exits(2, "run `root init`")
+	c.hostUsers = true
+	c.start(nil, "root", "start").exits(2, "set hostUsers: false")
 	must(t, unix.Unmount(c.dir+"/run", 0))
 	c.start(nil, "root", "start").exits(2, "write to /run")
 }
 
-func TestTheLauncherCompletesTheRootAndEndsWithItsCommand(t *testing.T) {
+func TestTheLauncherFillsRunAndEndsWithItsCommand(t *testing.T) {
 	c := newRootContainer(t)
 	c.makeReadOnly()
 	c.start(nil, "root", "start", "--", "sh").exits(1, "start a program of the root through")
-	launcher := c.start(nil, "root", "start")
-	c.mount(rootfs.Config{}, "models/weights", "run/db/marker")
-	launcher.logs("warning: the pool's image lacks /models, which can be reached only beneath " + rootfs.Path)
-	if marker, err := os.Readlink(c.dir + "/run/db/marker"); marker != rootfs.Path+"/run/db/marker" {
-		t.Errorf("/run/db/marker leads to %q, %v", marker, err)
-	}
+	launcher := c.start(nil, "root", "start", "--", rootProgram, "wait", "never")
+	launcher.logs("waiting: not mounted: never")
+	c.mount(rootfs.Config{}, "run/db/marker")
+	await.Until(t, "/run is filled", func() bool {
+		marker, _ := os.Readlink(c.dir + "/run/db/marker")
+		return marker == rootfs.BindDir+"/run/db/marker"
+	})
 	must(t, launcher.Process.Signal(unix.SIGTERM))
-	launcher.exits(0, "")
+	launcher.exits(1, "interrupted")
 
 	c.start(nil, "root", "start", "--", "sh", "-c", "kill -9 $$").exits(137, "")
 	launcher = c.start(nil, "root", "start", "--", "sh", "-c", `trap "exit 7" TERM; sh -c 'true & echo $! >/run/orphan'; echo ready; while :; do sleep 0.01; done`)
@@ -182,35 +174,46 @@ func TestACommandInARootGetsTheImagesVariablesUnlessItHasItsOwn(t *testing.T) {
 	c.makeReadOnly()
 	const show = `echo "$PWD $HOME $PATH $FLAVOR"`
 	c.command(show, nil, "--marker=7f").exits(1, "error: 7f: rootfs is not mounted")
+	c.report(statusfile.Status{Mounted: []string{rootfs.Target}})
+	c.command(show, nil, "--marker=7f").exits(1, "error: 7f: the container is not in its root")
 	waiting := c.start(nil, "exec", "--", "sh", "-c", show)
-	waiting.logs("waiting: not mounted: rootfs")
+	waiting.logs("waiting: the container is not in its root")
 
 	c.mount(rootfs.Config{Env: []string{"PATH=/opt/bin:/bin", "FLAVOR=a=b", "=", ""}, WorkingDir: "srv/missing"})
 	waiting.exits(0, "/srv/missing /home/admin /opt/bin:/bin a=b\n")
 	c.command(show, []string{"FLAVOR=pod", "PATH=/bin"}).exits(0, "/srv/missing /home/admin /bin pod\n")
 	c.command(show, nil, "--keep=HOME", "--chdir=..").exits(0, "/srv /root /opt/bin:/bin a=b\n")
-	c.command("", nil).exits(0, `{"workingDir":"/srv/missing","reachable":["/mnt/datalayer/rootfs","/app",`)
 
 	c.command("cd /srv; rmdir missing; ln -s gone missing", nil).exits(0, "")
 	c.command("pwd; rm /srv/missing", nil).exits(0, "make /srv/missing a directory again\n/\n")
 	c.command("pwd", nil).exits(0, "/srv/missing\n")
 
-	must(t, os.Remove(filepath.Join(c.dir, rootfs.Path, rootfs.ConfigName)))
-	c.command(show, nil).exits(1, "is not a writable copy of an image")
+	must(t, os.Remove(c.dir+rootfs.ConfigFile))
+	c.command(show, nil).exits(1, "read the image's configuration")
 }
 
-func TestTheLineThatTheCheckPrintsAddsWhatTheRootImageLacks(t *testing.T) {
+func TestACommandRunsAsTheImagesUserUnlessItNamesAnother(t *testing.T) {
 	c := newRootContainer(t)
-	c.mount(rootfs.Config{WorkingDir: "/project"}, "models/weights", "start.sh", ".dockerenv")
-	must(t, errors.Join(os.Mkdir(c.dir+rootfs.Path+"/project", 0o755), os.Mkdir(c.dir+rootfs.Path+"/bin.usr-is-merged", 0o755)))
-	c.makeReadOnly()
-	c.start(nil, "root", "check").exits(0, `RUN ["node-mounts-sandbox","root","add","models","project","start.sh"]`)
-	c.command("pwd", nil).exits(0, rootfs.Path+"/project\n")
+	c.mount(rootfs.Config{User: "ada"})
+	const show = `echo "$HOME $(id -u) $(id -G)" $(grep CapEff /proc/self/status) >/dev/stdout`
+	c.command(show, nil).exits(0, "/home/ada 7 8 50 CapEff: 0000000000000000\n")
+	c.start(nil, "exec", "--", "sh", "-c", show).exits(0, "/home/ada 7 8 50 ")
+	c.command(show, nil, "--run-as=root").exits(0, "/home/admin 0 0 ")
+	c.command(show, nil, "--as-pod-user").exits(0, "/home/admin 0 0 ")
+	c.start(nil, "exec", "--run-as=9:staff", "--", "sh", "-c", show).exits(0, "/ 9 50 ")
+	c.command(show, nil, "--run-as=nemo").exits(1, "unable to find user nemo")
+	c.command(show, nil, "--run-as=70000").exits(1, "IDs usually end at 65535")
+}
 
-	must(t, unix.Mount("", c.dir, "", unix.MS_REMOUNT|unix.MS_BIND, ""))
-	c.start(nil, "root", "add", "a/b").exits(2, "is not a top-level name")
-	c.start(nil, "root", "add", "mnt").exits(1, "not for a directory that the image has itself")
-	c.start(nil, "root", "add", "models", "/project", "start.sh", "usr").exits(0, "")
-	c.makeReadOnly()
-	c.command(`pwd; cat /models/weights /start.sh; echo; echo "[$(`+rootProgram+` root check)]"`, nil).exits(0, "/project\nmodels/weightsstart.sh\n[]\n")
+func TestACallForFilesGetsThePathsAndTheOwnerThatACommandWouldUse(t *testing.T) {
+	c := newRootContainer(t)
+	c.mount(rootfs.Config{User: "ada", WorkingDir: "/app"}, "srv/app/old")
+	must(t, errors.Join(os.Symlink("/srv/app", c.dir+"/app"), os.Symlink(grant.DefaultMountPath, c.dir+"/srv/app/keys")))
+	c.command("", nil, "--resolve=old").exits(0, `{"paths":["/srv/app/old"]}`)
+	c.command("", nil, "--resolve=/eval.sh").exits(0, `{"paths":["/eval.sh"],"chown":["7:8","eval.sh"]}`)
+	c.command("", nil, "--resolve=keys", "--resolve=a/b/c", "--no-follow").exits(0, `{"paths":["/srv/app/keys","/srv/app/a/b/c"],"chown":["7:8","srv/app/a"]}`)
+	for _, path := range []string{"keys", "keys/new", "/run/file", "/proc/self/environ"} {
+		c.command("", nil, "--resolve="+path).exits(2, "outside the root's filesystem")
+	}
+	c.command(rootProgram+" runtime chown 7:8 srv && stat -c %u old keys keys/", nil, "--as-pod-user").exits(0, "7\n7\n0\n")
 }

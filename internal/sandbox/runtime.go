@@ -44,7 +44,7 @@ the keys of that moment. examples/coding-agent/pool.yaml uses these commands.`,
 			return cmdline.FlagError(cmd, errors.New("a command is required: init, start or run"))
 		},
 	}
-	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o))
+	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o), newRuntimeChown(o))
 	return cmd
 }
 
@@ -109,8 +109,8 @@ func newRuntimeStart(o *options) *cobra.Command {
 				return err
 			}
 			flags := []string{"--root-dir=" + filepath.Join(stateDir, filesLinkName), "--auth-token-sha256=" + string(digest)}
-			// Go's flag package ignores the flags after an argument, so ours come first.
-			return execIn("/", slices.Concat(argv[:1], flags, argv[1:]))
+			// Go's flag package ignores the flags after an argument, so ours come first. In "/", it would keep a root in use.
+			return execIn(dir, podAccount(), slices.Concat(argv[:1], flags, argv[1:]))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that init has filled")

@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,6 +34,9 @@ type runtimeCommand struct {
 	workdir          string   // a target, or "" for a scratch directory
 	chdir            string
 	keep             []string
+	runAs            string
+	asPodUser        bool
+	files            filesCall
 	marker           string // shows the client that the command has not run, and may be sent again
 	stdout, stderr   io.Writer
 }
@@ -49,8 +53,8 @@ The keys of all mounted Secrets become environment variables, except for those t
 cannot be one. sandboxd's files are confined to the mount --workdir. If $HOME is in the
 volume but not mounted, a scratch directory replaces it.
 
-In the root image, the command gets the ENV of the root's image. If the root is the
-workdir, it starts in that image's WORKDIR.`,
+In the root image, the command gets the ENV and the USER of the root's image. If the root
+is the workdir, it starts in that image's WORKDIR.`,
 		// This replaces the check of --volume, which `runtime start` has made.
 		PersistentPreRunE: func(*cobra.Command, []string) error {
 			o.terminationLog = os.DevNull // the container continues
@@ -73,6 +77,10 @@ workdir, it starts in that image's WORKDIR.`,
 	f.StringVar(&c.chdir, "chdir", "", "start in this `directory`, which may be relative to --workdir")
 	f.StringVar(&c.marker, "marker", "not started", "the `text` that starts the error if a target is not mounted")
 	f.StringArrayVar(&c.keep, "keep", nil, "a `variable` that no key replaces; repeatable")
+	f.StringVar(&c.runAs, "run-as", "", runAsUsage)
+	f.BoolVar(&c.asPodUser, "as-pod-user", false, "ignore the USER of the root's image")
+	f.StringArrayVar(&c.files.paths, "resolve", nil, "in a root, print how a call for files must name this `path`, and run nothing; repeatable")
+	f.BoolVar(&c.files.noFollow, "no-follow", false, "with --resolve, do not follow a symlink that is the last name")
 	return cmd
 }
 
@@ -89,36 +97,58 @@ func (c runtimeCommand) run(script string) error {
 	if err != nil {
 		return err
 	}
-	if isRootContainer() {
-		r, err := enterRoot(c.keep)
-		if err != nil {
-			return err
-		}
-		if c.workdir == rootfs.Target {
-			return c.runInWorkingDir(r, script, status)
-		}
-	}
-	if script == "" {
+	if script == "" && len(c.files.paths) == 0 {
 		return nil
 	}
-	return c.exec(script, dir, status)
+	if isRootContainer() {
+		return c.runInRoot(script, dir, status)
+	}
+	as, err := findAccount(c.runAs)
+	if err != nil || script == "" {
+		return err
+	}
+	return c.exec(script, dir, as, status)
 }
 
-// runInWorkingDir is the end of run if the root is the workdir. For an empty script, it prints the filesView.
-func (c runtimeCommand) runInWorkingDir(r root, script string, status statusfile.Status) error {
-	if script != "" {
-		return c.exec(script, r.startDir(c.stderr), status)
-	}
-	view, err := r.filesView()
+// runInRoot is the end of run in a container of the root image. dir is the workdir.
+func (c runtimeCommand) runInRoot(script, dir string, status statusfile.Status) error {
+	r, err := openRoot()
 	if err != nil {
 		return err
 	}
-	return json.NewEncoder(c.stdout).Encode(view)
+	user := cmp.Or(c.runAs, r.user())
+	if c.asPodUser {
+		user = ""
+	}
+	as, err := r.prepareCommand(user, c.keep)
+	switch {
+	case err != nil:
+		return err
+	case script == "":
+		return c.printFilesPlan(r, dir, as)
+	case c.workdir == rootfs.Target:
+		dir = r.startDir(c.stderr)
+	}
+	return c.exec(script, dir, as, status)
+}
+
+func (c runtimeCommand) printFilesPlan(r root, dir string, creator account) error {
+	if c.workdir != rootfs.Target {
+		return json.NewEncoder(c.stdout).Encode(c.files.planInWorkdir(dir, creator))
+	}
+	plan, err := c.files.planInRoot(r.workingDir(), creator)
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(c.stdout).Encode(plan)
 }
 
 // prepareWorkdir confines sandboxd's files to the workdir, and returns its path.
 func (c runtimeCommand) prepareWorkdir() (dir string, err error) {
 	dir = filepath.Join(c.volume, c.workdir)
+	if c.workdir == rootfs.Target && isRootContainer() {
+		dir = rootfs.BindDir
+	}
 	if c.workdir == "" {
 		if dir, err = c.scratchDir("work"); err != nil {
 			return "", err
@@ -131,7 +161,7 @@ func (c runtimeCommand) prepareWorkdir() (dir string, err error) {
 }
 
 // exec replaces this process with a shell that has the keys. A relative c.chdir starts from dir.
-func (c runtimeCommand) exec(script, dir string, status statusfile.Status) error {
+func (c runtimeCommand) exec(script, dir string, as account, status statusfile.Status) error {
 	variables, err := c.variables(status)
 	if err != nil {
 		return err
@@ -143,7 +173,7 @@ func (c runtimeCommand) exec(script, dir string, status statusfile.Status) error
 	if filepath.IsAbs(c.chdir) {
 		dir = "/"
 	}
-	return execIn(filepath.Join(dir, c.chdir), []string{"/bin/sh", "-c", script})
+	return execIn(filepath.Join(dir, c.chdir), as, []string{"/bin/sh", "-c", script})
 }
 
 // checkMounts accepts a mount whose storage has failed: that concerns only the commands that use it.
@@ -156,6 +186,9 @@ func (c runtimeCommand) checkMounts() (statusfile.Status, error) {
 		if target != "" && !slices.Contains(status.Mounted, target) {
 			return status, fmt.Errorf("%s is not mounted", target)
 		}
+	}
+	if isRootContainer() && !isInRoot() {
+		return status, errNotInRoot
 	}
 	return status, nil
 }

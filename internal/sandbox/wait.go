@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
@@ -180,7 +181,10 @@ func (w waiter) findMissing(status statusfile.Status) (string, error) {
 			missing = append(missing, target)
 		}
 	}
+	awaitsPivot := slices.Contains(w.targets, rootfs.Target) && isRootContainer() && !isInRoot()
 	switch {
+	case len(missing) == 0 && awaitsPivot:
+		return errNotInRoot.Error(), nil
 	case len(missing) == 0:
 		return w.findIncomplete(status), nil
 	case len(status.Mounted) == 0:

@@ -115,11 +115,11 @@ func pushTinyImage(t *testing.T) {
 	add(tar.Header{Name: "run/db/", Mode: 0o2775, Uid: 70, Gid: 70}, "")
 	add(tar.Header{Name: "tmp/", Mode: 0o1777}, "")
 	add(tar.Header{Name: "bin/busybox"}, string(busybox))
-	add(tar.Header{Name: "etc/passwd"}, "root:x:0:0::/root:/bin/sh\ndb:x:70:70::/var/db:/bin/sh\n")
-	add(tar.Header{Name: "etc/group"}, "root:x:0:\ndb:x:70:\n")
+	add(tar.Header{Name: "etc/passwd"}, "root::0:0::/root:/bin/sh\ndb:x:70:70::/var/db:/bin/sh\n")
+	add(tar.Header{Name: "etc/group"}, "root:x:0:\ndb:x:70:\nstaff:x:50:db\n")
 	add(tar.Header{Name: "etc/hosts"}, "the image's own\n")
 	add(tar.Header{Name: "srv/app/VERSION"}, "1\n")
-	links := map[string]string{"var/run": "../run", "var/lock": "../run/lock", "etc/mtab": "../proc/mounts"}
+	links := map[string]string{"var/run": "../run", "var/lock": "../run/lock", "etc/mtab": "../proc/mounts", "etc/resolv.conf": "/run/missing"}
 	for _, applet := range strings.Fields(string(applets)) {
 		links["bin/"+applet] = "/bin/busybox"
 	}
@@ -130,10 +130,10 @@ func pushTinyImage(t *testing.T) {
 	must(t, archive.Flush())
 	pushConfigured(t, "library/tiny", "v1", layer.Bytes(), `{"Env": ["PATH=/opt/bin:/bin", "FLAVOR=tiny"], "WorkingDir": "/srv/app"}`)
 
-	add(tar.Header{Name: "models/"}, "")
+	add(tar.Header{Name: "models/", Uid: 70, Gid: 70}, "")
 	add(tar.Header{Name: "models/weights"}, "42\n")
 	must(t, archive.Close())
-	pushConfigured(t, "library/models", "v1", layer.Bytes(), `{}`)
+	pushConfigured(t, "library/models", "v1", layer.Bytes(), `{"Env": ["PATH=/bin"], "User": "db"}`)
 }
 
 // pushAssets pushes the images of tools/root-assets.
@@ -201,7 +201,6 @@ func TestRootsAreMeasured(t *testing.T) {
 From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](tasks/root.md) and an image of Debian with
 a conda environment, which the node has. The cold sandbox runs that image itself, with %[1]ssandboxd%[1]s from an init container.
 A node's first use starts [a holder Pod](tasks/mount-a-volume.md#holders), which stays for five minutes after the last.
-So does a workspace's first resume, because that names the image by its digest.
 The compile is of a C library, and the tests are a Python project's. Milliseconds, the median of alternating turns
 (minimum to maximum). The store is in MinIO, at %[2]d ms per request.
 `, "`", bucketLatency.Milliseconds())
@@ -218,8 +217,8 @@ The compile is of a C library, and the tests are a Python project's. Millisecond
 			r.row(runtime.name, task, spread(ours), spread(own), fmt.Sprintf("%.2f%s", float64(median(own))/float64(median(ours)), target))
 		}
 		row("first command, the node's first use", times.First, times.Cold, "")
-		row("**first command, further uses**", times.Further, times.Cold, " (target: 2)")
-		row("first command, a workspace's first resume on the node", times.Resumed, times.Cold, "")
+		row("**first command, further uses**", times.Further, times.Cold, " (target: 4)")
+		row("first command, a workspace's resume", times.Resumed, times.Cold, "")
 		row("a compile", times.CompileRoot, times.CompileOwn, "")
 		row("a test run", times.TestsRoot, times.TestsOwn, "")
 		r.compare("From create_sandbox to the first command, "+runtime.name,

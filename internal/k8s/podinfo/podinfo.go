@@ -4,6 +4,7 @@ package podinfo
 import (
 	"cmp"
 	"math"
+	"path"
 	"reflect"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -57,6 +59,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	}
 	_, pod.Mirror = p.Annotations[corev1.MirrorPodAnnotationKey]
 	for _, c := range containers(p) {
+		takesRoot := slices.ContainsFunc(c.mounts, func(m corev1.VolumeMount) bool { return path.Clean(m.MountPath) == rootfs.StateDir })
 		for _, m := range c.mounts {
 			allowedByRuntime := pod.HostUsers || m.ReadOnly // see plan.Pod.Unsupported
 			isSupported := propagates(m) && allowedByRuntime
@@ -75,6 +78,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 					SubPath:         hasSubPath(m),
 					ReadOnly:        m.ReadOnly,
 					HostToContainer: propagates(m),
+					TakesRoot:       takesRoot,
 				})
 			}
 		}

@@ -43,7 +43,7 @@ func (m IDMap) apply(mount Detached, extra ...syscall.SysProcIDMap) error {
 	ranges := func(first int) []syscall.SysProcIDMap {
 		return append([]syscall.SysProcIDMap{{HostID: first, Size: m.Size}}, extra...)
 	}
-	ns, err := newUserNamespace(ranges(m.UID), ranges(m.GID))
+	ns, err := NewUserNamespace(ranges(m.UID), ranges(m.GID))
 	if err != nil {
 		return fmt.Errorf("create a user namespace: %w", err)
 	}
@@ -56,13 +56,14 @@ func (m IDMap) apply(mount Detached, extra ...syscall.SysProcIDMap) error {
 	return os.NewSyscallError("mount_setattr", err)
 }
 
-// newUserNamespace returns a namespace without processes. Only a single-threaded process can create one, so it
+// NewUserNamespace returns a namespace without processes. Only a single-threaded process can create one, so it
 // starts a child, which ptrace stops before its first instruction.
-func newUserNamespace(uids, gids []syscall.SysProcIDMap) (*os.File, error) {
+func NewUserNamespace(uids, gids []syscall.SysProcIDMap) (*os.File, error) {
 	runtime.LockOSThread() // the child would continue if the thread that traces it ended
 	defer runtime.UnlockOSThread()
 	child, err := os.StartProcess("/proc/self/exe", []string{"userns"}, &os.ProcAttr{Env: []string{}, Sys: &syscall.SysProcAttr{
-		Cloneflags: unix.CLONE_NEWUSER, UidMappings: uids, GidMappings: gids, Ptrace: true, Pdeathsig: unix.SIGKILL,
+		Cloneflags: unix.CLONE_NEWUSER, UidMappings: uids, GidMappings: gids, GidMappingsEnableSetgroups: true,
+		Ptrace: true, Pdeathsig: unix.SIGKILL,
 	}})
 	if err != nil {
 		return nil, err

@@ -11,7 +11,7 @@ import (
 func TestCreatingAUserNamespaceLeavesNoProcess(t *testing.T) {
 	ids := []syscall.SysProcIDMap{{HostID: 1 << 16, Size: 1 << 16}}
 	for range 50 {
-		ns, err := newUserNamespace(ids, ids)
+		ns, err := NewUserNamespace(ids, ids)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -32,8 +32,8 @@ var ErrNotMounted = errors.New("not a mount point")
 // safely.
 var ErrUnsupported = errors.New("this kernel cannot set mount attributes before a mount is attached (mount_setattr, Linux 5.12)")
 
-// Flags are the per-mount attributes of a grant. Every flag is a restriction, and only CloneOwn
-// clears one on a mount that a Pod can reach.
+// Flags are the per-mount attributes of a grant. Every flag is a restriction, and only CloneOwn and package pivot
+// clear one on a mount that a Pod can reach.
 type Flags uint8
 
 // The attributes, as in mount_setattr(2).

@@ -22,6 +22,9 @@ type Use struct {
 	Dev         mnt.Dev
 }
 
+// RootDirectory is the Description of a process's Use only if it holds no other reference to that filesystem.
+const RootDirectory = "root directory"
+
 func (u Use) String() string {
 	if u.PID == 0 {
 		return "gVisor still uses it, " + u.Description
@@ -105,7 +108,7 @@ type reference struct {
 
 // references lists the references of the process. It adds a failure to list some of them to readErrs.
 func (d procDir) references(pid int, readErrs *readErrors) []reference {
-	links := []reference{{"cwd", "working directory"}, {"root", "root directory"}, {"exe", "running program"}}
+	links := []reference{{"cwd", "working directory"}, {"exe", "running program"}}
 	for dir, description := range map[string]string{"fd": "open file", "map_files": "mapped file"} {
 		entries, err := os.ReadDir(d.path(dir))
 		readErrs.add(pid, err)
@@ -113,7 +116,7 @@ func (d procDir) references(pid int, readErrs *readErrors) []reference {
 			links = append(links, reference{dir + "/" + e.Name(), description})
 		}
 	}
-	return links
+	return append(links, reference{"root", RootDirectory})
 }
 
 // Describe names a process to the Pod's user: by its pid in the Pod, and by its command, which the process has chosen.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -54,6 +55,7 @@ type Processes interface {
 	ListCached(uid string) []procs.Process
 	HasContainerLabel(p procs.Process) (bool, error)
 	RestartSplices(uid string, dev mnt.Dev)
+	WithPodNamespaces(p procs.Process, call func(user, mount *os.File) error) error
 	WaitPodExit(ctx context.Context, uid string) error
 }
 

@@ -72,5 +72,5 @@ func (r *reconciler) checkEarlyStart() error {
 func (r *reconciler) startedEarly(v mountcheck.View) bool {
 	onVolume := slices.DeleteFunc(slices.Clone(v.Mounts), func(m mnt.Mount) bool { return m.Point != v.Use.Path })
 	isTree := func(m mnt.Mount) bool { return m.Dev == r.state.tree.Mount.Record.Dev }
-	return v.Gofer && len(onVolume) > 0 && !slices.ContainsFunc(onVolume, isTree)
+	return v.Process.Gofer && len(onVolume) > 0 && !slices.ContainsFunc(onVolume, isTree)
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
+	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
 	"github.com/datalayer/node-mounts/internal/node/held"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -82,6 +84,9 @@ func (r *reconciler) recheckHeld(ctx context.Context) {
 	if len(h.mounts) == 0 {
 		return
 	}
+	if r.rootID() == "" {
+		r.leaveRoot(ctx) // the attempt at its revocation may have failed
+	}
 	r.state.tree.UnmountOrphanedCopies(ctx, r.state.mounts.targets())
 	started := r.cfg.Clock.Now()
 	h.mounts = r.stillHeld(ctx, h.mounts)
@@ -89,14 +94,22 @@ func (r *reconciler) recheckHeld(ctx context.Context) {
 	r.tryWriteJournal()
 }
 
+func (r *reconciler) newSearch() *held.Search {
+	return &held.Search{Processes: r.cfg.Processes, Budget: r.cfg.Budget, Root: r.cfg.Root, PodUID: r.state.ref.UID}
+}
+
 // stillHeld returns the candidates that are held, each with its Reason, and reports the others as revoked.
 func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) []journal.Held {
-	search := held.Search{
-		Processes: r.cfg.Processes, Budget: r.cfg.Budget, Root: r.cfg.Root, PodUID: r.state.ref.UID,
-		Candidates: candidates, AlreadyHeld: r.state.held.mounts, OtherVolumes: r.pod.OtherMountPaths,
+	search := r.newSearch()
+	search.Candidates, search.AlreadyHeld = candidates, r.state.held.mounts
+	for _, point := range r.pod.OtherMountPaths {
+		search.OtherVolumes = append(search.OtherVolumes, point, rootfs.OldRoot+point)
 	}
 	for _, m := range r.state.mounts.attached() {
 		search.Granted = append(search.Granted, *m.entry.Record)
+		if canBeRoot(m.entry) {
+			search.Granted = append(search.Granted, pivot.Binds(*m.entry.Record)...)
+		}
 	}
 	results := search.Run(ctx)
 	isFree := func(h journal.Held) bool { return h.Reason == "" }

@@ -8,11 +8,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 )
 
 func TestMain(m *testing.M) {
 	if code, ours := confined.Main(os.Args); ours {
+		os.Exit(code)
+	}
+	if code, ours := pivot.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if code, ours := fsfreeze.Main(os.Args); ours {

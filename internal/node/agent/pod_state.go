@@ -34,6 +34,8 @@ type podState struct {
 	// treeSeenBy holds the IDs of the running containers that are known not to have started before the
 	// tree was published.
 	treeSeenBy []string
+	// failedPivot is the zero value unless a container could not be moved into a root.
+	failedPivot failedPivot
 	// saves holds the last requested save of each workspace, by the ID of its copy.
 	saves map[string]*saveJob
 	// entries are the entries of the last readable grant annotation. The status file is built from them.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
@@ -24,6 +25,9 @@ import (
 func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 	if len(targets) == 0 {
 		return nil
+	}
+	if slices.Contains(targets, rootfs.Target) {
+		r.leaveRoot(ctx)
 	}
 	s := r.state
 	root, err := s.tree.Open()

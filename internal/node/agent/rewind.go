@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/held"
@@ -55,6 +56,12 @@ func (r *reconciler) unmountForRewind(ctx context.Context, m *mountState, c deli
 
 // unmountIfUnused searches first, because the kernel's check misses a copy of the mount in another namespace.
 func (r *reconciler) unmountIfUnused(ctx context.Context, m *mountState) error {
+	if m.target == rootfs.Target {
+		if reason := r.newSearch().FindUser(ctx, held.Attached{Dev: m.entry.Record.Dev, IsRoot: true}); reason != "" {
+			return &workspace.BusyError{Reason: reason}
+		}
+		r.leaveRoot(ctx)
+	}
 	if reason := r.findUser(ctx, m); reason != "" {
 		return &workspace.BusyError{Reason: reason}
 	}
@@ -112,8 +119,7 @@ func (r *reconciler) checkNoOtherMount(c delivery.Copy) error {
 
 // findUser says which process uses an attached mount, or returns "".
 func (r *reconciler) findUser(ctx context.Context, m *mountState) string {
-	search := held.Search{Processes: r.cfg.Processes, Budget: r.cfg.Budget, Root: r.cfg.Root, PodUID: r.state.ref.UID}
-	return search.FindUser(ctx, held.Attached{Dev: m.entry.Record.Dev, Tree: r.state.tree.Mount.Record.Dev})
+	return r.newSearch().FindUser(ctx, held.Attached{Dev: m.entry.Record.Dev, Tree: r.state.tree.Mount.Record.Dev})
 }
 
 // explainBusy returns the error for a mount that the kernel has found busy.

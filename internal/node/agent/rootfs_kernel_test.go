@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -16,7 +15,7 @@ import (
 
 // These tests are of the node agent's part in a root. Package sandbox has the launcher's, and test/e2e both together.
 
-const imageSettings = `{"Env": ["FLAVOR=test"], "WorkingDir": "/testbed"}`
+const imageSettings = `{"Env": ["FLAVOR=test"], "WorkingDir": "/testbed", "User": "ada"}`
 
 // rootOf returns the grant of a root that belongs to the user root.
 func rootOf(digest string) grant.Mount {
@@ -30,7 +29,7 @@ func rootOf(digest string) grant.Mount {
 func holdSystem(t *testing.T, p *agenttest.Pod) grant.Mount {
 	t.Helper()
 	m := rootOf(p.N.PutImage(imageSettings))
-	dir := newVolume(t, p.N, "etc/passwd", "etc/hosts", "etc/apt/apt.conf.d/own", "usr/bin/tool", "var/log/boot", "dev/console")
+	dir := newVolume(t, p.N, "etc/passwd", "etc/hosts", "usr/bin/tool", "var/log/boot", "dev/console")
 	must(t, errors.Join(os.Symlink("usr/bin", dir+"/bin"), os.Symlink("../run", dir+"/var/run"), os.Chown(dir+"/etc", 0, 42)))
 	p.NewHolder("holder", m).Start(dir)
 	return m
@@ -42,20 +41,11 @@ func inRoot(p *agenttest.Pod, name string) string {
 
 func mustHaveInitLayer(t *testing.T, p *agenttest.Pod) {
 	t.Helper()
-	for name, want := range map[string]string{"etc/hosts": rootfs.PodDir + "/etc/hosts", "dev": "/dev", "var/run": "/run", "bin": "usr/bin"} {
-		if got, err := os.Readlink(inRoot(p, name)); got != want {
-			t.Errorf("%s leads to %q, %v; want %q", name, got, err, want)
-		}
-	}
-	if config, err := os.ReadFile(inRoot(p, rootfs.ConfigName)); !strings.Contains(string(config), "FLAVOR=test") {
+	if config, err := os.ReadFile(inRoot(p, rootfs.ConfigFile)); string(config) != strings.ReplaceAll(imageSettings, " ", "") {
 		t.Errorf("the configuration is %q, %v", config, err)
 	}
-	wantOwners(p, "rootfs/etc", "0:42", "rootfs/workspace", "0:0")
+	wantOwners(p, "rootfs/etc", "0:42", "rootfs/etc/resolv.conf", "0:0", "rootfs/proc", "0:0")
 	mustRead(p, "rootfs/etc/passwd", "etc/passwd")
-	if settings, err := os.ReadDir(inRoot(p, "etc/apt/apt.conf.d")); len(settings) != 2 {
-		t.Errorf("apt has the settings %v, %v", settings, err)
-	}
-	absent(t, inRoot(p, "lib32"))
 }
 
 func TestARootHasItsInitLayerInEveryPodAndNeverSavesIt(t *testing.T) {
@@ -69,17 +59,17 @@ func TestARootHasItsInitLayerInEveryPodAndNeverSavesIt(t *testing.T) {
 		t.Errorf("a new root has the changes %q", got)
 	}
 
-	must(t, p.Ctr.WriteFile(in+"rootfs/workspace/file", []byte("first"), 0o644))
+	must(t, p.Ctr.WriteFile(in+"rootfs/file", []byte("first"), 0o644))
 	first := mustSave(p, rootfs.Target).Newest().Number
-	must(t, p.Ctr.WriteFile(in+"rootfs/workspace/file", []byte("second"), 0o644))
-	must(t, p.Ctr.Remove(in+"rootfs/"+rootfs.ConfigName))
+	must(t, p.Ctr.WriteFile(in+"rootfs/file", []byte("second"), 0o644))
+	must(t, p.Ctr.Remove(in+"rootfs"+rootfs.ConfigFile))
 	mustRewind(p, first)
 	mustHaveInitLayer(t, p)
-	mustRead(p, "rootfs/workspace/file", "first")
+	mustRead(p, "rootfs/file", "first")
 
 	// A directory that only the init layer had keeps its files under another name.
-	must(t, p.Ctr.WriteFile(in+"rootfs/app/file", []byte("moved"), 0o644))
-	must(t, os.Rename(inRoot(p, "app"), inRoot(p, "usr/app")))
+	must(t, p.Ctr.WriteFile(in+"rootfs/sys/file", []byte("moved"), 0o644))
+	must(t, os.Rename(inRoot(p, "sys"), inRoot(p, "usr/app")))
 	suspend(p)
 	mustHaveNoCopies(t, n)
 
@@ -90,7 +80,7 @@ func TestARootHasItsInitLayerInEveryPodAndNeverSavesIt(t *testing.T) {
 	holdSystem(t, next)
 	mustMount(next, root)
 	mustHaveInitLayer(t, next)
-	mustRead(next, "rootfs/workspace/file", "first")
+	mustRead(next, "rootfs/file", "first")
 	mustRead(next, "rootfs/usr/app/file", "moved")
 }
 
@@ -100,11 +90,7 @@ func TestOnlyARootGetsAnInitLayer(t *testing.T) {
 	m := holdSystem(t, p)
 	m.Target = "tools"
 	mustMount(p, m)
-	entries, err := os.ReadDir(filepath.Join(p.VolumePath(), "tools"))
-	must(t, err)
-	if slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == rootfs.ConfigName }) {
-		t.Errorf("the copy has %v", entries)
-	}
+	absent(t, filepath.Join(p.VolumePath(), "tools", rootfs.LauncherDir))
 	mustRead(p, "tools/etc/hosts", "etc/hosts")
 }
 
@@ -122,11 +108,11 @@ func TestASnapshotOfAnImageGivesRootsFilesToNoOtherUser(t *testing.T) {
 	forUser.Owner = ""
 	mustMount(copied, newWorkspace(n, forUser))
 	wantOwners(copied, "rootfs", "1000:100", "rootfs/etc", "0:42", "rootfs/etc/sudoers", "0:0")
-	write(copied, "rootfs/workspace/file", "the user's")
+	write(copied, "rootfs/file", "the user's")
 	mustSnapshot(copied, rootfs.Target, "worked@2")
 
 	mustMount(origin, fromSnapshot(root, "worked@2"))
-	wantOwners(origin, "rootfs", "0:0", "rootfs/etc/sudoers", "0:0", "rootfs/workspace/file", "1000:100")
+	wantOwners(origin, "rootfs", "0:0", "rootfs/etc/sudoers", "0:0", "rootfs/file", "1000:100")
 }
 
 func TestAnImageThatCannotBeARootIsRefusedAndLeavesNothing(t *testing.T) {

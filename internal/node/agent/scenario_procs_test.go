@@ -2,7 +2,9 @@ package agent_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"path"
 	"slices"
 	"sync"
@@ -211,6 +213,10 @@ func (c *fakeProcesses) WaitPodExit(ctx context.Context, uid string) error {
 		case <-changed:
 		}
 	}
+}
+
+func (*fakeProcesses) WithPodNamespaces(procs.Process, func(user, mount *os.File) error) error {
+	return errors.ErrUnsupported
 }
 
 func (*fakeProcesses) RestartSplices(string, mnt.Dev) {}

@@ -36,7 +36,7 @@ func (r *reconciler) fileStatus() statusfile.Status {
 	st := r.state.buildStatus("", found)
 	return statusfile.Status{
 		Mounted: st.Mounted, Secrets: r.secretTargets(), Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st),
-		ChangesLost: r.losses(), Rewound: r.rewinds(), Unreserved: r.state.unreserved,
+		ChangesLost: r.losses(), Rewound: r.rewinds(), Root: r.rootID(), Unreserved: r.state.unreserved,
 	}
 }
 

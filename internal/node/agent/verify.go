@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/journal"
@@ -52,7 +53,7 @@ func (r *reconciler) verify(ctx context.Context) error {
 			m.updateRecord(rec)
 		}
 	}
-	r.compareViews(views, attached)
+	r.compareViews(ctx, views, attached)
 	return nil
 }
 
@@ -100,28 +101,42 @@ func (r *reconciler) currentRecord(ctx context.Context, e journal.Entry) mnt.Rec
 }
 
 // compareViews marks each mount as seen by each container, or records that it is invisible.
-func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState) {
+func (r *reconciler) compareViews(ctx context.Context, views []mountcheck.View, mounts []*mountState) {
 	changed := false
 	for _, v := range views {
 		id := v.Use.ContainerID
 		for _, m := range mounts {
-			switch {
-			case m.seenBy[id]:
-			case v.HasMount(m.target, *m.entry.Record):
-				if !m.entry.Verified {
-					changed = true
-				}
-				m.markSeen(id)
-			default:
-				code, reason := r.explainInvisible(v, m)
-				message := fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, reason)
-				r.problems.addInvisible(m.target, code, message)
+			if m.seenBy[id] {
+				continue
 			}
+			if code, message := r.checkView(ctx, v, m); code != "" {
+				r.problems.addInvisible(m.target, code, message)
+				continue
+			}
+			changed = changed || !m.entry.Verified
+			m.markSeen(id)
 		}
 	}
 	if changed {
 		r.tryWriteJournal()
 	}
+}
+
+// checkView returns why a container cannot use a mount, or no code if it can.
+func (r *reconciler) checkView(ctx context.Context, v mountcheck.View, m *mountState) (code grant.Code, message string) {
+	if v.Use.TakesRoot && m.target == rootfs.Target {
+		return r.checkRoot(ctx, v, m)
+	}
+	return r.checkVisible(v, m)
+}
+
+// checkVisible is checkView for a mount that the container uses at its target.
+func (r *reconciler) checkVisible(v mountcheck.View, m *mountState) (code grant.Code, message string) {
+	if v.HasMount(m.target, *m.entry.Record) {
+		return "", ""
+	}
+	code, reason := r.explainInvisible(v, m)
+	return code, fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, reason)
 }
 
 // explainInvisible returns the likely reason why a container does not see a mount, with a remedy.
@@ -132,7 +147,7 @@ func (r *reconciler) explainInvisible(v mountcheck.View, m *mountState) (grant.C
 		return grant.CodeMountFailed, "another mount covers it, so files written there are not stored: remove the VOLUME at that path from the image, or use another target"
 	case r.startedEarly(v):
 		return grant.CodeStartedEarly, startedEarlyMessage
-	case v.Gofer && !hasVolume:
+	case v.Process.Gofer && !hasVolume:
 		return grant.CodeMountFailed, fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\", and do not set overlay2 or file-access-mounts for runsc",
 			grant.GVisorForceSharedAnnotation(r.cfg.Policy.VolumeName))
 	}

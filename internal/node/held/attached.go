@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -14,6 +15,9 @@ import (
 type Attached struct {
 	// Dev is the device of the mount's filesystem, and Tree that of the tree.
 	Dev, Tree mnt.Dev
+	// IsRoot is true if containers will leave the mount first (package pivot). Root directories and copies of the mount
+	// are then ignored.
+	IsRoot bool
 }
 
 // FindUser says which process would keep its access to a mount if that were unmounted now, or returns "" if none would.
@@ -39,11 +43,12 @@ func (s *Search) findUser(ctx context.Context, mount Attached) (reason string, _
 			return "", ctx.Err()
 		}
 		uses, err := s.Processes.FindUses(ctx, []procs.Process{p}, map[mnt.Dev]bool{mount.Dev: true}, nil)
-		if len(uses) > 0 {
+		endsWithPivot := func(u procs.Use) bool { return mount.IsRoot && u.Description == procs.RootDirectory }
+		if uses = slices.DeleteFunc(uses, endsWithPivot); len(uses) > 0 {
 			return fmt.Sprintf("%s uses it (%s)", s.Processes.Describe(p), uses[0].Description), nil
 		}
 		errs = append(errs, err)
-		if seenNamespaces[p.MountNS] {
+		if mount.IsRoot || seenNamespaces[p.MountNS] {
 			continue
 		}
 		table, err := s.Processes.Mounts(p)

@@ -22,9 +22,9 @@ type MountReader interface {
 
 // View is the mount table of one running container.
 type View struct {
-	Use    plan.VolumeMount // the container, and where it mounts the Pod's volume
-	Mounts []mnt.Mount
-	Gofer  bool // the container runs in gVisor
+	Use     plan.VolumeMount // the container, and where it mounts the Pod's volume
+	Mounts  []mnt.Mount
+	Process procs.Process // whose table it is
 }
 
 // ReadViews returns the view of each running container in uses that has a process in ps. It skips
@@ -61,7 +61,7 @@ func containerView(reader MountReader, u plan.VolumeMount, ps []procs.Process) (
 		if errors.Is(err, procs.ErrExited) {
 			continue
 		}
-		return View{Use: u, Mounts: mounts, Gofer: p.Gofer}, err
+		return View{Use: u, Mounts: mounts, Process: p}, err
 	}
 	return View{}, fmt.Errorf("container %s: %w", u.ContainerID, procs.ErrExited)
 }

@@ -165,7 +165,6 @@ _REMEDIES = _reasons.REMEDIES | {
     " command has broken a root, rewind it. Otherwise call terminate() and create_sandbox(), which keeps the"
     " workspaces, except for temporary ones.",
     "RootUnusable": "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind().",
-    "RootIncomplete": "Add the directory to the pool's image.",
     "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the private key with whose public key the pool's"
     " Pods have started.",
     "RuntimeUnsupported": "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd.",

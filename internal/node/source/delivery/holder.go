@@ -94,7 +94,7 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 		mount.Note = "image " + digest
 		mount.ContentID = grant.PinImage(g.Source(), digest)
 		if g.Target() == rootfs.Target {
-			mount.CopyHooks.InitLayer = d.initLayer(digest, g.Owner())
+			mount.CopyHooks.InitLayer = d.initLayer(digest)
 		}
 	}
 	mount.Done = func(attached bool) {

@@ -9,13 +9,13 @@ import (
 )
 
 // initLayer returns the overlay.Hooks.InitLayer for a copy of the image with this digest that is to be a Pod's root.
-func (d *Holder) initLayer(digest string, owner grant.Owner) func(dir, base string) error {
+func (d *Holder) initLayer(digest string) func(dir, base string) error {
 	return func(dir, base string) error {
 		config, err := d.ContentStores.Config(digest)
 		if err != nil {
 			return explainImageConfig(err)
 		}
-		return image.InitLayer{Config: config, Owner: owner}.Write(dir, base)
+		return image.WriteInitLayer(dir, base, config)
 	}
 }
 

@@ -27,7 +27,7 @@ const (
 	maxBlobs = 16
 	// maxManifests is how many entries of an index are considered. Official images have about 20.
 	maxManifests = 128
-	// maxVariables and maxSettings limit the ENV by its items, and with the WORKDIR by its bytes.
+	// maxVariables and maxSettings limit the ENV by its items, and with the WORKDIR and the USER by its bytes.
 	maxVariables, maxSettings = 1024, 128 << 10
 )
 
@@ -58,13 +58,14 @@ func (s ContentStores) Config(imageDigest string) (rootfs.Config, error) {
 		Config struct {
 			Env        [maxVariables + 1]string
 			WorkingDir string
+			User       string
 		} `json:"config"`
 	}
 	if err := s.decode(configDigest, &image); err != nil {
 		return rootfs.Config{}, fmt.Errorf("reading the configuration: %w", err)
 	}
-	config := rootfs.Config{WorkingDir: image.Config.WorkingDir}
-	size := len(config.WorkingDir)
+	config := rootfs.Config{WorkingDir: image.Config.WorkingDir, User: image.Config.User}
+	size := len(config.WorkingDir) + len(config.User)
 	for _, item := range image.Config.Env {
 		if item != "" {
 			config.Env = append(config.Env, item)

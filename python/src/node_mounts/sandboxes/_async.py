@@ -14,7 +14,7 @@ from .._workspaces import log_progress
 from ..aio import AsyncClient
 from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
 from ._root import check_root
-from ._runtime import Environment, Runtime
+from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
 
@@ -33,8 +33,7 @@ class _Connector:
         return await self._runtime.connector.connect()
 
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        endpoint = await self._runtime.prepare_request(endpoint)
-        return await self._runtime.connector.send_request(method, endpoint, *args, **options)
+        return await self._runtime.send_request(method, endpoint, *args, **options)
 
 
 class _Commands(AsyncCommandExecutor):
@@ -50,8 +49,9 @@ class _Commands(AsyncCommandExecutor):
         *,
         env: Environment = None,
         cwd: str | None = None,
+        run_as: str | int | None = None,
     ) -> ExecutionResult:
-        return await self._runtime.run(command, timeout, command_timeout, env, cwd)
+        return await self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as))
 
     async def start(
         self,
@@ -60,9 +60,10 @@ class _Commands(AsyncCommandExecutor):
         *,
         env: Environment = None,
         cwd: str | None = None,
+        run_as: str | int | None = None,
         pty: PtySize | None = None,
     ) -> Any:
-        return await self._runtime.start(command, timeout, env, cwd, pty=pty)
+        return await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
 
 
 class AsyncSandbox(SdkSandbox):
@@ -84,7 +85,7 @@ class AsyncSandbox(SdkSandbox):
         self._is_bound = True
 
     @property
-    def commands(self) -> AsyncCommandExecutor:
+    def commands(self) -> _Commands:
         return _Commands(self, self._runtime)
 
     @property

@@ -1,17 +1,16 @@
 """What differs for a sandbox whose root filesystem is a mount. internal/sandbox/root_commands.go has the other side."""
 
 import time
-import warnings
 from collections.abc import Awaitable, Callable, Sequence
 
 from .._api import CLAIMS, SANDBOXES, Api, unless_not_found
-from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, invalid_argument, mount_error
+from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error
 from .._mounts import ROOT_TARGET, Mount
 from .._object_names import qualified
 from .._operations import Operations
 from .._types import Checkpoint, Json, Rewound
 from ._request import CALL_LABEL, FIRST_UID_LABEL, WORKDIR_LABEL, digest
-from ._runtime import PROGRAM_VARIABLE, Runtime
+from ._runtime import Runtime, launcher_error
 from ._session import bindings_of, find_checkpoint
 
 # How long the check of a root that is mounted waits for its shell.
@@ -30,22 +29,12 @@ SCRATCH_VOLUMES = ("/run", "/dev/shm", "/.node-mounts/volumes/state", "/mnt/data
 
 
 async def check_root(runtime: Runtime) -> None:
-    """Raises an error if the sandbox has a root that it cannot use, and warns of the directories that it lacks."""
+    """Raises an error if the sandbox has a root that it cannot use."""
     if ROOT_TARGET not in runtime.session.required:
         return
-    result = await runtime.run(f'exec "${PROGRAM_VARIABLE}" root check', CHECK_TIMEOUT, None, None, None)
+    result = await runtime.run_tool(["root", "check"], CHECK_TIMEOUT)
     if result.exit_code != 0:
-        raise _problem("RootUnusable", result.stderr.removeprefix("error: "))
-    if result.stdout:
-        warnings.warn(WorkspaceWarning(_problem("RootIncomplete", result.stdout)), stacklevel=1)
-
-
-def _problem(reason: str, output: str) -> NodeMountsError:
-    """`output` has a line with the message, and may have one with the remedy."""
-    message, _, remedy = output.strip().partition("\n")
-    error = mount_error(reason, message, ROOT_TARGET)
-    error.remedy = remedy.removeprefix("hint: ") or error.remedy
-    return error
+        raise launcher_error("RootUnusable", result.stderr, ROOT_TARGET)
 
 
 class RootRewind:
@@ -102,9 +91,8 @@ class RootRewind:
 
     async def _find_holders(self) -> str | None:
         """Says what may keep the root in use."""
-        command = f'exec "${PROGRAM_VARIABLE}" root processes'
         try:
-            result = await self._runtime.run(command, LIST_TIMEOUT, None, None, None)
+            result = await self._runtime.run_tool(["root", "processes"], LIST_TIMEOUT)
         except (NodeMountsError, RuntimeError):  # as after `rm -rf /usr/*`, which is a reason to rewind
             return "the sandbox runs no commands"
         if result.exit_code != 0:

@@ -6,7 +6,7 @@ import shlex
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -17,10 +17,11 @@ from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL, SANDBOXES
-from .._errors import WorkspaceWarning, api_error, mount_error, timeout_error
+from .._errors import NodeMountsError, WorkspaceWarning, api_error, invalid_argument, mount_error, timeout_error
+from .._mounts import ROOT_TARGET
 from .._types import Json
 from .._workspaces import warn_of_problems
-from ._paths import in_root
+from ._paths import FILES_ENDPOINT, FilesCall
 from ._request import is_copy
 from ._sdk import result_of
 from ._session import Session
@@ -32,8 +33,30 @@ COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
 PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
 # How long a call for files waits for a Pod or a mount that is on its way.
 PREPARE_TIMEOUT = 60
+# The first retry of a command is quick, because under gVisor a container enters its root just after the mount is ready.
+FIRST_RETRY_INTERVAL = 0.02
+# The exit status of node-mounts-sandbox for an argument that it refuses.
+USAGE_ERROR = 2
 
 Environment = dict[str, str] | None
+
+
+def command_flags(cwd: str | None, run_as: str | int | None) -> list[str]:
+    """Returns the flags of `runtime run` for these arguments of a command."""
+    return [f"--chdir={cwd or ''}"] + ([] if run_as is None else [f"--run-as={run_as}"])
+
+
+def launcher_error(reason: str, stderr: str, target: str | None = None) -> NodeMountsError:
+    message, hint = _split_error(stderr)
+    error = mount_error(reason, message, target)
+    error.remedy = hint or error.remedy
+    return error
+
+
+def _split_error(stderr: str) -> tuple[str, str]:
+    """Returns the message and the hint that node-mounts-sandbox has printed."""
+    message, _, hint = stderr.strip().removeprefix("error: ").partition("\nhint: ")
+    return message, hint
 
 
 class _NotStartedError(Exception):
@@ -76,34 +99,59 @@ class Runtime:
             self._is_rewinding = False
 
     async def run(
-        self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
+        self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
     ) -> ExecutionResult:
         """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
         self._check_usable()
         deadline = time.monotonic() + timeout
+        interval = FIRST_RETRY_INTERVAL
         while True:
             try:
-                return await self._try(command, timeout, command_timeout, env, cwd)
+                return await self._try(command, timeout, command_timeout, env, flags)
             except _NotStartedError as cause:
                 self._is_connected = False
                 await self._raise_if_futile(cause, deadline)
-            await self.session.sleep(RETRY_INTERVAL)
+            await self.session.sleep(interval)
+            interval = min(2 * interval, RETRY_INTERVAL)
 
-    async def prepare(self, timeout: float = PREPARE_TIMEOUT) -> str:
-        """Confines sandboxd's files to the workdir, which any command does. For a root, returns its paths as JSON."""
-        result = await self.run("", timeout, None, None, None)
+    async def run_tool(self, arguments: Sequence[str], timeout: float) -> ExecutionResult:
+        """Runs a command of node-mounts-sandbox as the Pod's user."""
+        command = f'exec "${PROGRAM_VARIABLE}" {shlex.join(arguments)}'
+        return await self.run(command, timeout, None, None, ["--as-pod-user"])
+
+    async def prepare(self, timeout: float = PREPARE_TIMEOUT, flags: Sequence[str] = ()) -> str:
+        """Confines sandboxd's files to the workdir, which any command does. Returns the output that `flags` ask for."""
+        result = await self.run("", timeout, None, None, flags)
+        if flags and result.exit_code == USAGE_ERROR:
+            message, hint = _split_error(result.stderr)
+            raise invalid_argument("path", message, remedy=hint)
         if result.exit_code != 0:
-            raise mount_error("WorkdirUnusable", result.stderr.strip())
+            raise launcher_error("WorkdirUnusable", result.stderr)
         return result.stdout
 
-    async def prepare_request(self, endpoint: str) -> str:
-        """Prepares for a request to sandboxd's REST API, and returns its endpoint for the current Pod."""
-        view = await self.prepare()
-        return in_root(endpoint, json.loads(view)) if view else endpoint
+    async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
+        """Sends a request to sandboxd's REST API. With a root, its paths and its files' owner are a command's."""
+        chown = None
+        if ROOT_TARGET in self.session.required and endpoint.startswith(FILES_ENDPOINT):
+            endpoint, chown = await self._plan(FilesCall(method, endpoint))
+        else:
+            await self.prepare()
+        response = await result_of(self.connector.send_request(method, endpoint, *args, **options))
+        if chown:
+            result = await self.run_tool(["runtime", "chown", "--", *chown], PREPARE_TIMEOUT)
+            if result.exit_code != 0:
+                raise launcher_error("WorkdirUnusable", result.stderr)
+        return response
 
-    async def start(self, command: str, timeout: float, env: Environment, cwd: str | None, **options: Any) -> Any:
+    async def _plan(self, call: FilesCall) -> tuple[str, list[str] | None]:
+        """Prepares for a call. Returns its endpoint, and the arguments of the `runtime chown` that must follow it."""
+        flags = [f"--no-follow={not call.follows_symlink}", *(f"--resolve={path}" for path in call.paths)]
+        plan = json.loads(await self.prepare(flags=flags) or "{}")  # only the root image prints one
+        return call.endpoint_with(plan.get("paths", call.paths)), plan.get("chown") if call.creates_files else None
+
+    async def start(self, command: str, timeout: float, env: Environment, flags: Sequence[str], **options: Any) -> Any:
         await self.prepare(timeout)
-        script, env = self._wrap(command, env, cwd, "not started")
+        script, env = self._wrap(command, env, flags, "not started")
         return await result_of(self._executor().start(script, timeout, env=env, **options))
 
     def _check_usable(self) -> None:
@@ -113,14 +161,14 @@ class Runtime:
             raise mount_error("RuntimeUnsupported", "the connection_config is for another runtime than sandboxd")
 
     async def _try(
-        self, command: str, timeout: float, command_timeout: float | None, env: Environment, cwd: str | None
+        self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
     ) -> ExecutionResult:
         if self._is_rewinding:
             raise _NotStartedError("the root is being rewound", "InProgress")
         if not self._is_connected:
             await self._connect(timeout)
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
-        script, env = self._wrap(command, env, cwd, marker)
+        script, env = self._wrap(command, env, flags, marker)
         try:
             result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
         except (SandboxNotReadyError, SandboxPortForwardError) as error:
@@ -229,10 +277,10 @@ class Runtime:
     def _executor(self) -> Any:
         return self._new_executor(self.connector, self._sandbox.tracer, self._sandbox.trace_service_name)
 
-    def _wrap(self, command: str, env: Environment, cwd: str | None, marker: str) -> tuple[str, dict[str, str]]:
+    def _wrap(self, command: str, env: Environment, flags: Sequence[str], marker: str) -> tuple[str, dict[str, str]]:
         """Returns the script for sandboxd's shell, and its environment. It prints `marker` if it refuses to run."""
         env = env or {}
-        arguments = [f"--marker={marker}", f"--workdir={self.session.workdir() or ''}", f"--chdir={cwd or ''}"]
+        arguments = [f"--marker={marker}", f"--workdir={self.session.workdir() or ''}", *flags]
         arguments += [f"--keep={variable}" for variable in env]
         arguments += sorted(self.session.required)
         check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo {marker} >&2; exit 1; }}'

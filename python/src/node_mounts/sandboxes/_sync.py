@@ -14,7 +14,7 @@ from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rew
 from .._workspaces import log_progress
 from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
 from ._root import check_root
-from ._runtime import Environment, Runtime
+from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
 
@@ -33,8 +33,7 @@ class _Connector:
         return self._runtime.connector.connect()
 
     def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        endpoint = run_blocking(self._runtime.prepare_request(endpoint))
-        return self._runtime.connector.send_request(method, endpoint, *args, **options)
+        return run_blocking(self._runtime.send_request(method, endpoint, *args, **options))
 
 
 class _Commands(CommandExecutor):
@@ -50,8 +49,9 @@ class _Commands(CommandExecutor):
         *,
         env: Environment = None,
         cwd: str | None = None,
+        run_as: str | int | None = None,
     ) -> ExecutionResult:
-        return run_blocking(self._runtime.run(command, timeout, command_timeout, env, cwd))
+        return run_blocking(self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as)))
 
     def start(
         self,
@@ -60,9 +60,10 @@ class _Commands(CommandExecutor):
         *,
         env: Environment = None,
         cwd: str | None = None,
+        run_as: str | int | None = None,
         pty: PtySize | None = None,
     ) -> Any:
-        return run_blocking(self._runtime.start(command, timeout, env, cwd, pty=pty))
+        return run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
 
 
 class Sandbox(SdkSandbox):
@@ -88,7 +89,7 @@ class Sandbox(SdkSandbox):
         self._is_bound = True
 
     @property
-    def commands(self) -> CommandExecutor:
+    def commands(self) -> _Commands:
         return _Commands(self, self._runtime)
 
     @property

@@ -52,7 +52,7 @@ with cold_pool("cold", own_template("testbed")) as cold:
         "Cold": lambda: plain.create_sandbox(cold, NAMESPACE, 600),
         "First": lambda: create(ours, ada, copy),
         "Further": lambda: create(ours, ada, copy),
-        "Resumed": lambda: create(ours, ada, workspace),  # "First" has deleted the holder of its digest too
+        "Resumed": lambda: create(ours, ada, workspace),
     }
     for turn in range(1 + START_TURNS):
         if turn == 1:  # the first has brought the image to the node, and created the workspace

@@ -11,7 +11,7 @@ from lab import CONNECTION, NAMESPACE, POOL, get, kubectl, output
 from node_mounts import Image, Root
 
 REGISTRY = os.environ["REGISTRY"]
-MOUNT = "/mnt/datalayer/rootfs"
+IS_GVISOR = POOL.startswith("gvisor")
 PACKAGES = Image("packages", f"{REGISTRY}/packages:v1")
 APT_INSTALL = "apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends"
 COMPILE = "cp -r /mnt/datalayer/packages/src/brotli /usr/src/ && cd /usr/src/brotli && gcc -O1 -Iinclude -o /usr/local/bin/brotli */*.c -lm"
@@ -55,6 +55,7 @@ def own_template(name, *, with_packages=False):
     container |= {"image": image(name), "command": ["/opt/node-mounts/sandboxd", "--root-dir=/"], "args": []}
     container |= {"volumeMounts": [programs], "imagePullPolicy": "IfNotPresent"}
     container["securityContext"]["readOnlyRootFilesystem"] = False
+    del spec["securityContext"]["runAsUser"], spec["securityContext"]["runAsGroup"]
     spec |= {"initContainers": spec["initContainers"][:1], "volumes": [{"name": "programs", "emptyDir": {}}]}
     if with_packages:
         spec["volumes"].append({"name": "packages", "image": {"reference": PACKAGES.reference}})
@@ -88,3 +89,8 @@ def own_sandbox(name, **options):
     """Provides a sandbox of the SDK's own client, whose container runs an image."""
     with cold_pool(f"own-{name}", own_template(name, **options)) as pool, SandboxClient(CONNECTION) as sandboxes:
         yield sandboxes.create_sandbox(pool, NAMESPACE, 600)
+
+
+def compare_with_own_container(sandbox, own, workdir="/"):
+    script = Path(__file__).with_name("ordinary.sh").read_text()
+    assert output(sandbox, script, timeout=600) == output(own, script, timeout=600, cwd=workdir)

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from lab import KEYS, OPTIONS, POOL, claims, kubectl, output, until
-from node_mounts import InvalidArgumentError, Root, WorkspaceWarning
+from node_mounts import InvalidArgumentError, Root
 from node_mounts.sandboxes import AsyncSandboxClient
-from roots import MOUNT, changes, create, image, root_of, start_daemon
+from roots import IS_GVISOR, changes, compare_with_own_container, create, image, own_sandbox, root_of
 
 OWNERS = "stat -c '%u:%g %a' /etc/new /var/db /var/db/table /opt/bin/tool"
 
@@ -17,7 +17,7 @@ def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
     pod = sandbox.get_pod_name()
     assert output(sandbox, "echo $PWD $HOME $PATH $FLAVOR $API_KEY") == f"/srv/app /root /opt/bin:/bin tiny {ada.key}"
     assert output(sandbox, "echo $PWD $FLAVOR", cwd="/etc", env={"FLAVOR": "own"}) == "/etc own"
-    assert output(sandbox, "su db -c id") == "uid=70(db) gid=70(db) groups=70(db)"
+    assert output(sandbox, "su db -c 'id -G'") == "70 50"
     assert output(sandbox, "stat -Lc '%u %a' /tmp /var/run/db") == "0 1777\n70 2775"
     assert output(sandbox, "touch /var/lock/held; ls /run/lock; grep -c ' /proc ' /etc/mtab") == "held\n1"
     assert output(sandbox, "grep db.test /etc/hosts; cat /etc/hostname").split() == ["192.0.2.7", "db.test", pod]
@@ -29,8 +29,8 @@ def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
     assert kubectl("exec", pod, "--", "node-mounts-sandbox", "exec", "--", "sh", "-c", "echo $PWD $FLAVOR") == (
         "/srv/app tiny\n"
     )
-    for path in ("/foo", "/mnt/foo", "/.node-mounts/foo"):
-        assert "Read-only file system" in sandbox.commands.run(f"mkdir {path}").stderr
+    assert "Read-only file system" in sandbox.commands.run("mkdir /.node-mounts/foo").stderr
+    assert "busy" in sandbox.commands.run("mv /mnt /hidden").stderr
     output(sandbox, "sh -c 'sleep 0.1 &' >/dev/null 2>&1")  # an orphan
     until(lambda: "sleep" not in output(sandbox, "ps -o comm"))
 
@@ -41,20 +41,33 @@ def test_the_image_behaves_as_in_its_own_container(sandboxes, ada):
     assert sorted(entry.name for entry in sandbox.files.list(".")) == ["VERSION", "a b", "moved"]
     with pytest.raises(InvalidArgumentError, match="outside the root"):
         sandbox.files.write("/mnt/datalayer/app/report", "it would be in the root instead")
-    output(sandbox, "ln -s /mnt/datalayer/keys/API_KEY link; test -s link")
-    with pytest.raises(SandboxRequestError):
-        sandbox.files.read("link")
+    sandbox.files.write("/eval.sh", "at the top")
+    output(sandbox, "ln -s /eval.sh absolute; ln -s /mnt/datalayer/keys/API_KEY key; ln -s ../../mnt/datalayer/keys dir")
+    assert sandbox.files.read("absolute") == b"at the top"
+    sandbox.files.delete("absolute")
+    assert output(sandbox, "cat /eval.sh; test -s key -a -s dir/API_KEY") == "at the top"
+    for path in ("key", "dir/API_KEY"):
+        with pytest.raises(InvalidArgumentError, match="outside the root"):
+            sandbox.files.read(path)
+        with pytest.raises(SandboxRequestError):  # nor if the symlink appears after the client's check
+            sandbox._runtime.connector.send_request("GET", f"v1/files/srv/app/{path}")
+
+    output(sandbox, "rm 'a b' moved key dir /eval.sh")
+    with own_sandbox("tiny") as own:
+        compare_with_own_container(sandbox, own, "/srv/app")
 
 
 def test_a_root_is_resumed_forked_and_rewound(sandboxes, ada):
     sandbox = create(sandboxes, ada, root_of())
     output(sandbox, "echo new >/etc/new; mkdir -m 700 /var/db; echo 1 >/var/db/table; chown -R db:db /var/db")
     output(sandbox, "mkdir -p /opt/bin; echo 'echo installed' >/opt/bin/tool; chmod 4755 /opt/bin/tool; rm /bin/vi")
+    output(sandbox, "cp /bin/busybox /opt/su; chmod 4755 /opt/su")
     owners = output(sandbox, OWNERS)
     good = sandbox.checkpoint()
     fork = sandbox.fork()
     assert output(fork, f"{OWNERS}; tool; echo $PWD $FLAVOR") == f"{owners}\ninstalled\n/srv/app tiny"
     assert output(fork, "cat /etc/hostname") == fork.get_pod_name()
+    assert fork.commands.run("/opt/su -c 'id -u'", run_as="db").stdout == ("" if IS_GVISOR else "0\n")
     output(fork, "echo forked >/var/db/table")
     assert changes(fork) == ["M var/db/table"]
     pod = sandbox.get_pod_name()
@@ -97,14 +110,15 @@ def test_a_rewind_continues_in_another_pod_if_processes_hold_the_root(ada):
     asyncio.run(main())
 
 
-def test_a_directory_that_the_pool_lacks_is_reported(sandboxes, ada):
-    with pytest.warns(
-        WorkspaceWarning, match=r'(?s)lacks /models,.*RUN \["node-mounts-sandbox","root","add","models"\]'
-    ):
-        sandbox = create(sandboxes, ada, Root(image=image("models"), size="64Mi", temporary=True))
-    assert (
-        output(sandbox, "echo $PWD; cat $NODE_MOUNTS_ROOT/models/weights; pwd -P")
-        == f"/workspace\n42\n{MOUNT}/workspace"
-    )
-    start_daemon(sandbox)
-    assert changes(sandbox) == []
+def test_commands_and_files_belong_to_the_images_user(sandboxes, ada):
+    sandbox = create(sandboxes, ada, KEYS, Root(image=image("models"), size="64Mi"))
+    assert output(sandbox, "echo $PWD $HOME $API_KEY $(id -G) >/dev/stdout") == f"/ /var/db {ada.key} 70 50"
+    assert output(sandbox, "echo $HOME $(id -u)", run_as="root") == "/root 0"
+    assert output(sandbox, "echo $(id -u) $(id -G)", run_as="5:6") == "5 6"
+    assert "unable to find user nemo" in sandbox.commands.run("true", run_as="nemo").stderr
+
+    sandbox.files.write("/models/new/file", "new")
+    sandbox.files.write("/models/new/file", "replaced")
+    sandbox.files.write("/models/weights", "43")
+    sandbox.files.copy("/srv", "/models/copy")
+    assert output(sandbox, "echo $(stat -c %u new new/file copy/app/VERSION weights)", cwd="/models") == "70 70 70 0"

@@ -2,15 +2,27 @@
 
 import re
 
-from lab import CONNECTION, POOL, get, kubectl, output
+from lab import CONNECTION, POOL, get, output
 from node_mounts import Root
-from roots import APT_INSTALL, PACKAGES, changes, create, image, own_sandbox, page_block, root_of
+from roots import (
+    APT_INSTALL,
+    IS_GVISOR,
+    PACKAGES,
+    changes,
+    compare_with_own_container,
+    create,
+    image,
+    own_sandbox,
+    page_block,
+    root_of,
+)
 
 ELSEWHERE = f"{POOL}-elsewhere"
 LONG = 1800
 
 INSTALL = [
-    f"{APT_INSTALL} postgresql nodejs npm",
+    f"{APT_INSTALL} postgresql nodejs npm sudo git",
+    "echo 'ada ALL=NOPASSWD: ALL' >/etc/sudoers.d/ada; git init /project; chown -R ada /project",
     f"{APT_INSTALL} --reinstall usr-is-merged base-files",  # these check where /bin leads
     "pip install cowsay markupsafe",
     "npm install -g --offline /mnt/datalayer/packages/npm/semver-*.tgz",
@@ -40,6 +52,8 @@ def node_of(sandbox):
 def check_everything(sandbox, rows):
     for command, expected in INSTALLED.items():
         assert output(sandbox, command, timeout=LONG) == expected
+    assert output(sandbox, "git rev-parse --show-toplevel", cwd="/project", run_as="ada") == "/project"
+    assert sandbox.commands.run("sudo id -u", run_as="ada").stdout == ("" if IS_GVISOR else "0\n")
     output(sandbox, START_DATABASE, timeout=LONG)
     assert sql(sandbox, "select count(*) from notes") == str(rows)
     assert output(sandbox, CHECK_DATABASE, timeout=LONG) == ""
@@ -96,16 +110,12 @@ def test_a_projects_tests_have_the_results_of_the_images_own_container(sandboxes
     def results(printed):
         return sorted(re.findall(r"^tests/.* (?:PASSED|FAILED|ERROR|SKIPPED|XFAIL|XPASS)", printed, re.MULTILINE))
 
-    show = (
-        "echo $PWD $HOME $PATH $CONDA_PREFIX $LANG; id; stat -Lc '%U %a' /tmp /run/lock /var/lock; cat /etc/resolv.conf"
-    )
     tests = "pytest -v -o console_output_style=classic"
     sandbox = create(sandboxes, ada, Root(image=image("testbed"), size="256Mi"))
     with own_sandbox("testbed") as own:
-        assert (
-            output(sandbox, show)
-            == kubectl("exec", own.get_pod_name(), "-c", "sandbox", "--", "sh", "-c", show).strip()
-        )
+        compare_with_own_container(sandbox, own, "/testbed")
+        listen = """python -c 'import socket; socket.create_server(("", 80))'"""
+        assert sandbox.commands.run(listen).exit_code == own.commands.run(listen).exit_code
         expected = results(output(own, f"cd /testbed && {tests}", timeout=LONG))
     assert len(expected) > 600
     assert results(output(sandbox, tests, timeout=LONG)) == expected

@@ -1,0 +1,227 @@
+// Package pivot moves a running container from the root image into a mount, and back (see package rootfs).
+// pivot_root(2) does that at once for all processes of a mount namespace whose root directory is the old root.
+//
+// This file contains the steps. They need CAP_SYS_ADMIN only in the user namespace that owns the container's mount
+// namespace, and they change no mount's flags. helper.go runs them on behalf of the node agent.
+//
+// The root image is read-only, so its paths can be trusted. Those of the new root are the tenant's. They are resolved
+// only in a chroot of it that lacks /proc, so a symlink can lead to nothing but the root and the container's volumes.
+package pivot
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/thread"
+)
+
+const procDir = "/proc"
+
+// Volumes returns the mount points that a container in the root image takes along, in the order in which a container
+// runtime mounts them: its volumes, /dev, /etc/hosts and their like. It omits submounts, and what every root gets anyway.
+func Volumes(table []mnt.Mount) []string {
+	var points []string
+	for _, m := range table {
+		points = append(points, m.Point)
+	}
+	slices.SortStableFunc(points, func(a, b string) int { return cmp.Compare(strings.Count(a, "/"), strings.Count(b, "/")) })
+	fixed := []string{grant.DefaultMountPath, rootfs.LauncherDir, procDir, rootfs.StagingDir}
+	var volumes []string
+	for _, point := range points {
+		contains := func(dir string) bool { return mnt.Within(dir, point) }
+		if point != "/" && !slices.ContainsFunc(fixed, contains) && !slices.ContainsFunc(volumes, contains) {
+			volumes = append(volumes, point)
+		}
+	}
+	return volumes
+}
+
+// Enter makes the mount at rootfs.Path the root of the caller's own container. volumes is the result of [Volumes].
+func Enter(volumes []string) error {
+	return withOwnDirectories(func() error {
+		return enter(func() error { return bind(rootfs.Path, rootfs.StagingDir, 0) }, volumes)
+	})
+}
+
+// Leave undoes Enter. rootImage is "/" as it was opened before that, so Leave does not access the root, which may have
+// been cut off.
+func Leave(rootImage *os.File) error {
+	return withOwnDirectories(func() error { return leave(int(rootImage.Fd())) })
+}
+
+// withOwnDirectories runs call on a thread that shares neither its root directory nor its working directory.
+func withOwnDirectories(call func() error) error {
+	return thread.RunDisposable(func() error {
+		if err := unix.Unshare(unix.CLONE_FS); err != nil {
+			return os.NewSyscallError("unshare", err)
+		}
+		return call()
+	})
+}
+
+// enter makes the mount that attach puts on rootfs.StagingDir the root. Only its last step affects other processes.
+func enter(attach func() error, volumes []string) error {
+	if err := CheckRootImage(); err != nil {
+		return err
+	}
+	if err := os.Chdir("/"); err != nil {
+		return err
+	}
+	if err := attach(); err != nil {
+		return err
+	}
+	if err := pivotIntoStaging(volumes); err != nil {
+		return errors.Join(err, detach(rootfs.StagingDir))
+	}
+	return nil
+}
+
+// CheckRootImage returns an error unless the caller's root is read-only.
+func CheckRootImage() error {
+	var root unix.Statfs_t
+	if err := unix.Statfs("/", &root); err != nil {
+		return fmt.Errorf("inspect the container's root: %w", err)
+	}
+	if root.Flags&unix.ST_RDONLY == 0 {
+		return errors.New("the container's own root is writable")
+	}
+	return nil
+}
+
+func pivotIntoStaging(volumes []string) error {
+	if err := unix.Chroot(rootfs.StagingDir); err != nil {
+		return os.NewSyscallError("chroot", err)
+	}
+	putOld, err := furnish(volumes)
+	defer putOld.Close() // it may be nil
+	if err := errors.Join(err, os.NewSyscallError("chroot", unix.Chroot("."))); err != nil {
+		return err
+	}
+	if err := putOld.Chdir(); err != nil {
+		return err
+	}
+	return os.NewSyscallError("pivot_root", unix.PivotRoot(rootfs.StagingDir, "."))
+}
+
+// furnish gives the new root all of the container's mounts, and opens its rootfs.OldRoot. It runs in the chroot, with its
+// working directory outside: "/dev" is a path of the new root, and "./dev" one of the root image.
+func furnish(volumes []string) (putOld *os.File, err error) {
+	for _, dir := range []string{rootfs.GatewayParent, grant.DefaultMountPath, rootfs.LauncherDir, procDir} {
+		if err := makeRealDirectory(dir); err != nil {
+			return nil, err
+		}
+	}
+	// A mount point cannot be renamed, so this keeps the gateway volume at its path.
+	if err := bind(rootfs.GatewayParent, rootfs.GatewayParent, 0); err != nil {
+		return nil, err
+	}
+	// The gateway volume follows the others, so that no symlink can place one of those in a grant.
+	volumes = append(slices.Clone(volumes), grant.DefaultMountPath, rootfs.LauncherDir)
+	for _, point := range volumes {
+		if err := takeAlong(point); err != nil {
+			return nil, err
+		}
+	}
+	for _, point := range volumes {
+		if !IsSameFile("."+point, point) {
+			return nil, fmt.Errorf("a symlink makes another volume cover the one at %s", point)
+		}
+	}
+	putOld, err = os.OpenFile(rootfs.OldRoot, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return nil, err
+	}
+	return putOld, errors.Join(
+		bind("/", rootfs.BindDir, 0),
+		bind("."+rootfs.EmptyDir, rootfs.HiddenDir, 0),
+		bind("."+rootfs.EmptyDir, rootfs.Path, 0), // otherwise `chown -R /mnt` would change the whole root
+		bind("."+procDir, procDir, unix.MS_REC),
+	)
+}
+
+// makeRealDirectory creates a directory unless it exists. It refuses a symlink, which could be changed later.
+func makeRealDirectory(dir string) error {
+	info, err := os.Lstat(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return os.Mkdir(dir, 0o755)
+	}
+	if err == nil && !info.IsDir() {
+		return fmt.Errorf("%s is not a directory", dir)
+	}
+	return err
+}
+
+// takeAlong mounts a volume of the root image at the same path of the new root, with its submounts. As a container
+// runtime does, it follows symlinks such as /var/run, and creates a missing mount point.
+func takeAlong(point string) error {
+	volume, err := os.Stat("." + point)
+	if err != nil {
+		return err
+	}
+	if _, err := os.Stat(point); errors.Is(err, fs.ErrNotExist) {
+		if err := makeMountPoint(point, volume.IsDir()); err != nil {
+			return err
+		}
+	}
+	return bind("."+point, point, unix.MS_REC)
+}
+
+func makeMountPoint(point string, isDir bool) error {
+	if isDir {
+		return os.MkdirAll(point, 0o755)
+	}
+	if err := os.MkdirAll(path.Dir(point), 0o755); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(point, os.O_CREATE|os.O_EXCL, 0o644) // O_EXCL never opens a FIFO or a device
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
+
+// IsSameFile reports whether both paths exist, and lead to the same file.
+func IsSameFile(a, b string) bool {
+	first, firstErr := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
+}
+
+// leave makes the directory rootImage the root again. Afterwards, only open files keep the other root in use.
+func leave(rootImage int) error {
+	if err := unix.Fchdir(rootImage); err != nil {
+		return os.NewSyscallError("fchdir", err)
+	}
+	if err := unix.PivotRoot(".", "."+rootfs.StagingDir); err != nil {
+		return os.NewSyscallError("pivot_root", err)
+	}
+	return detach(rootfs.StagingDir)
+}
+
+// bind uses mount(2), because gVisor cannot pivot into a mount from open_tree(2). The new mount inherits all flags.
+func bind(source, target string, flags uintptr) error {
+	if err := unix.Mount(source, target, "", unix.MS_BIND|flags, ""); err != nil {
+		return &fs.PathError{Op: "mount", Path: target, Err: err}
+	}
+	return nil
+}
+
+// detach unmounts lazily what is at point, if anything.
+func detach(point string) error {
+	err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+	if err != nil && !errors.Is(err, unix.EINVAL) {
+		return &fs.PathError{Op: "umount", Path: point, Err: err}
+	}
+	return nil
+}

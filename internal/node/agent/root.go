@@ -1,0 +1,132 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// This file moves containers into the mount at rootfs.Target, and out of it. Their mount tables are the only state, so a
+// restart of the agent or of a container needs no special case. Under gVisor the launcher pivots, and follows the status
+// file.
+
+const (
+	// pivotTimeout limits one run of the helper, which usually takes some tens of milliseconds.
+	pivotTimeout = 10 * time.Second
+	// pivotBackoff is the time between two attempts to move a container into the same root.
+	pivotBackoff = 10 * time.Second
+)
+
+// failedPivot is the last failure to move a container into a root.
+type failedPivot struct {
+	rootID  string
+	retryAt time.Time
+	err     error
+}
+
+// rootID returns statusfile.Status.Root.
+func (r *reconciler) rootID() string {
+	for _, m := range r.state.mounts.attached() {
+		if canBeRoot(m.entry) {
+			return fmt.Sprintf("%s-%d", m.entry.Record.Dev, m.entry.MountedAt.UnixNano())
+		}
+	}
+	return ""
+}
+
+// canBeRoot reports whether a mount includes an init layer.
+func canBeRoot(e journal.Entry) bool {
+	return e.Target == rootfs.Target && e.Identity.Kind == grant.KindImage && e.Identity.IsCopy()
+}
+
+// checkRoot is checkView for a container that takes m as its root. It moves the container there if necessary.
+func (r *reconciler) checkRoot(ctx context.Context, v mountcheck.View, m *mountState) (code grant.Code, message string) {
+	switch {
+	case !canBeRoot(m.entry):
+		return grant.CodeInvalidSource, "only a workspace or a writable copy of an image can be a root: mount one of those, or use another target"
+	case v.Process.Gofer:
+		return r.checkVisible(v, m)
+	case r.pod.HostUsers:
+		return grant.CodePodUnsupported, "a root needs a user namespace or gVisor: create the Pod with hostUsers: false"
+	case pivot.IsIn(v.Mounts, *m.entry.Record):
+		return "", ""
+	}
+	last := &r.state.failedPivot
+	if last.rootID != r.rootID() || !r.cfg.Clock.Now().Before(last.retryAt) {
+		err := r.enterRoot(ctx, v)
+		if err == nil {
+			return "", ""
+		}
+		r.log.Warn("moving a container into its root", "container", v.Use.Container, "error", err)
+		*last = failedPivot{rootID: r.rootID(), retryAt: r.cfg.Clock.Now().Add(pivotBackoff), err: err}
+	}
+	return grant.CodeMountFailed, fmt.Sprintf("it cannot become the root of container %q: %v; if that is about a path of the root, "+
+		"rewind the workspace, or repair it at another target", v.Use.Container, last.err)
+}
+
+// enterRoot moves a container into the mount, from the root image or from a mount that this one has replaced.
+func (r *reconciler) enterRoot(ctx context.Context, v mountcheck.View) error {
+	if err := r.returnToRootImage(ctx, v); err != nil {
+		return err
+	}
+	table, err := r.cfg.Processes.Mounts(v.Process)
+	if err != nil {
+		return err
+	}
+	tree := r.state.tree
+	return r.runPivot(ctx, v, func(ctx context.Context, c pivot.Container) error {
+		root, err := tree.Clone(ctx, rootfs.Target, 0)
+		if err != nil {
+			return fmt.Errorf("cloning the mount: %w", err)
+		}
+		defer root.Close()
+		return c.Enter(ctx, root, pivot.Volumes(table))
+	})
+}
+
+// leaveRoot returns the Pod's containers to the root image. If the mount stays, the next verification moves them back. A
+// failure stops nothing: the root is then reported as held, or as busy.
+func (r *reconciler) leaveRoot(ctx context.Context) {
+	containers := slices.DeleteFunc(slices.Clone(r.pod.VolumeMounts), func(c plan.VolumeMount) bool { return !c.TakesRoot })
+	if len(containers) == 0 {
+		return
+	}
+	r.state.mounts.get(rootfs.Target).retainSeen(nil)
+	views, err := r.readViews(containers)
+	for _, v := range views {
+		err = errors.Join(err, r.returnToRootImage(ctx, v))
+	}
+	if err != nil && !errors.Is(err, mountcheck.ErrUnknown) {
+		r.log.Warn("moving the containers out of their root", "error", err)
+	}
+}
+
+func (r *reconciler) returnToRootImage(ctx context.Context, v mountcheck.View) error {
+	if !pivot.MustLeave(v.Mounts) {
+		return nil
+	}
+	return r.runPivot(ctx, v, func(ctx context.Context, c pivot.Container) error { return c.Leave(ctx) })
+}
+
+// runPivot runs call with a container's namespaces. A helper that cannot be killed, as in a frozen filesystem, is
+// abandoned, and the Pod gets no other until it has ended.
+func (r *reconciler) runPivot(ctx context.Context, v mountcheck.View, call func(context.Context, pivot.Container) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return deadline.Call(ctx, r.cfg.Budget, pivotTimeout, func() error {
+		return r.cfg.Processes.WithPodNamespaces(v.Process, func(user, mount *os.File) error {
+			return call(ctx, pivot.Container{UserNamespace: user, MountNamespace: mount})
+		})
+	}, deadline.Key{Name: "pivot:" + r.state.ref.UID, Limit: 1})
+}
