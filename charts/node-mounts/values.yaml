@@ -378,6 +378,9 @@ holders:
   # How long an unused holder stays, so that the next grant of its volume or image need not wait for a Pod to start. The holder of a claim that only one node or Pod can use ends at once, unless the volume is local.
   # @schema duration
   linger: 5m
+  # How many unused holders stay on a node, in all namespaces together. Each takes a Pod slot and an IP address. The least recently used end first.
+  # @schema {minimum: 0, maximum: 1000}
+  maxIdlePerNode: 4
   # How long a holder that is drained, preempted or deleted by hand keeps its volume for existing mounts. It is raised to outlast the tenants' own grace period. When kubelet preempts a holder, it starts no Pod for that long.
   # @schema {pattern: '^([0-9]+(s|m|h))+$'}
   gracePeriod: 10m

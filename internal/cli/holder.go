@@ -47,6 +47,14 @@ func (s *session) listHolders(ctx context.Context, p *corev1.Pod, m grant.Mount)
 	if err != nil {
 		return nil, err
 	}
+	if grant.ImageDigest(key.Name) != "" { // The holder of a tag may serve it.
+		onNode, err := s.core.Pods(p.Namespace).List(ctx, metav1.ListOptions{LabelSelector: holder.Label, FieldSelector: "spec.nodeName=" + key.Node})
+		if err != nil {
+			return nil, err
+		}
+		serving := slices.DeleteFunc(onNode.Items, func(h corev1.Pod) bool { return !podinfo.ReadHolder(&h).Serves(key, string(p.UID)) })
+		pods.Items = slices.Concat(serving, pods.Items)
+	}
 	return slices.DeleteFunc(pods.Items, func(h corev1.Pod) bool { return !podinfo.IsHolder(&h) }), nil
 }
 

@@ -112,6 +112,7 @@ func TestHoldersOnARealAPIServer(t *testing.T) {
 	t.Run("the controller can create and delete only holders", c.confinement)
 	t.Run("the controller cannot run its own code in a holder", c.program)
 	t.Run("only the controller reports problems", c.problems)
+	t.Run("only its node's agent reports a digest, and only the controller expires a tag", c.digests)
 	t.Run("no holder can be planted while the kinds are off", func(t *testing.T) {
 		c.apply(t, must(t, least))
 		verdict(t, c.create(t.Context(), c.controller, runtimes, holderPod("a"), true), reservedName)
@@ -312,4 +313,19 @@ func (c holderCluster) problems(t *testing.T) {
 	p := pod("a")
 	p.Annotations = map[string]string{names.HolderProblems: "{}"}
 	verdict(t, c.create(ctx, c.as(t, serviceAccount("kube-system", "job-controller", "")), runtimes, p, true), onlyController)
+}
+
+func (c holderCluster) digests(t *testing.T) {
+	ctx, agent := t.Context(), c.as(t, agentOn(nodeOne))
+	for key, writer := range map[string]kubernetes.Interface{holder.DigestAnnotation: agent, holder.TagExpiredAnnotation: c.controller} {
+		patch := fmt.Sprintf(`{"metadata":{"annotations":{%q:"true"}}}`, key)
+		for _, api := range []kubernetes.Interface{agent, c.controller, c.tenant, c.admin, c.as(t, agentOn("another-node"))} {
+			refusal := "node-mounts" // either of two policies
+			if api == writer {
+				refusal = ""
+			}
+			verdict(t, dryPatch(ctx, api, c.running, patch), refusal)
+		}
+		verdict(t, dryPatch(ctx, c.tenant, c.running, patch, "status"), immutable)
+	}
 }

@@ -72,7 +72,12 @@ func loadedImageIsMounted(t *testing.T, w *holderWorld) {
 	w.mustGrant(t, p, loaded, workspace)
 	w.in(t, p, "sh", "-c", "echo kept >"+workDir+"/new")
 	fork := w.fork(t, w.save(t, workspace), "fork")
-	w.request(t, p, loaded, workspace, fork)
+	w.mustGrant(t, p, loaded, workspace, fork)
+
+	// Without the holder of the tag, containerd must know the image by its digest.
+	w.mustGrant(t, p)
+	w.noHolderLeft(t)
+	w.request(t, p, fork)
 	w.awaitFailure(t, p, "fork", grant.CodePullFailed, "images tag")
 	addName(fork.Source)
 	w.awaitStatus(t, p, isMounted)
@@ -108,15 +113,26 @@ func imagesAreMounted(t *testing.T, w *holderWorld) {
 
 	w.wantGreen(t)
 
-	// Holders of both references run, and containerd has the image.
+	// One holder serves both references, and containerd has the image.
 	w.request(t, w.waitReady(t, stranger), ro, imageMount(grant.PinImage(w.tools.reference, w.tools.digest), "pinned", grant.ReadOnly))
 	for _, target := range []string{"ro", "pinned"} {
 		w.awaitFailure(t, stranger, target, grant.CodePullFailed, "no basic auth credentials|401|[Uu]nauthorized")
 	}
 	w.insideOnce(t, stranger)
 
-	holdersAreGuarded(t, w, w.awaitHolders(t, 2, isServing)[0])
+	shared := w.awaitHolders(t, 1, isServing)[0]
+	holdersAreGuarded(t, w, shared)
 	w.removeAll(t, pods[1], stranger)
+
+	// The digest alone keeps that holder, but the tag is then resolved again.
+	pinned := imageMount(grant.PinImage(w.tools.reference, w.tools.digest), "pinned", grant.ReadOnly)
+	w.mustGrant(t, pods[0], pinned)
+	w.awaitHolders(t, 1, func(h *corev1.Pod) bool {
+		return h.UID == shared.UID && isServing(h) && h.Annotations[holder.TagExpiredAnnotation] == "true"
+	})
+	w.mustGrant(t, pods[0], pinned, ro)
+	w.awaitHolders(t, 2, isServing)
+	w.wantOutput(t, pods[0], "cd "+inPod+"; cat pinned/VERSION ro/VERSION", "1.0\n1.0\n")
 
 	// An unmounted copy needs no holder, and gets its changes back with the next one.
 	w.mustGrant(t, pods[0])

@@ -99,9 +99,9 @@ spec:
     # The annotations that the agent, the workspace controller, or else the controller may change.
     - name: ownKeys
       expression: >-
-        variables.isAgent ? [{{ $ready }}, {{ $reports }}] :
+        variables.isAgent ? [{{ $ready }}, {{ $reports }}, "mounts.datalayer.io/holder-digest"] :
         variables.isWorkspaceController ? [{{ $saves }}] :
-        [{{ $grant }}, {{ $ready }}, {{ $discards }}, {{ $snapshots }}, {{ $charges }}, {{ $problems }}, "contents.datalayer.io/attachments"]
+        [{{ $grant }}, {{ $ready }}, {{ $discards }}, {{ $snapshots }}, {{ $charges }}, {{ $problems }}, "mounts.datalayer.io/holder-tag-expired", "contents.datalayer.io/attachments"]
     # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
     - name: revokes
       expression: >-
@@ -196,7 +196,7 @@ spec:
     - expression: >-
         !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
       reason: Forbidden
-      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.workspaceReports" . }} and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.workspaceReports" . }}, a holder's digest and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))

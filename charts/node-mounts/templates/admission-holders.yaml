@@ -7,6 +7,8 @@ later. The names must match package internal/contract/holder.
 {{- $prefix := toJson "node-mounts-holder-" }}
 {{- $label := toJson "mounts.datalayer.io/holder" }}
 {{- $tenant := toJson "mounts.datalayer.io/holder-tenant" }}
+{{- $digest := toJson "mounts.datalayer.io/holder-digest" }}
+{{- $tagExpired := toJson "mounts.datalayer.io/holder-tag-expired" }}
 {{- $isController := include "node-mounts.isController" . }}
 {{- $annotations := concat (list "mounts.datalayer.io/holder-tenant" "cluster-autoscaler.kubernetes.io/daemonset-pod" "cluster-autoscaler.kubernetes.io/enable-ds-eviction") (keys .Values.holders.podAnnotations) | uniq | sortAlpha }}
 # The agents mount from holders, so only the controller may create one, and it cannot be changed.
@@ -60,6 +62,10 @@ spec:
         !variables.updatesHolder || (dyn(object).spec == dyn(oldObject).spec &&
         object.metadata.?labels == oldObject.metadata.?labels &&
         {{ toJson $annotations }}.all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+        (object.metadata.?annotations[?{{ $digest }}] == oldObject.metadata.?annotations[?{{ $digest }}] ||
+        request.userInfo.username == {{ include "node-mounts.agentUser" . | toJson }}) &&
+        (object.metadata.?annotations[?{{ $tagExpired }}] == oldObject.metadata.?annotations[?{{ $tagExpired }}] ||
+        {{ $isController }}) &&
         object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
         (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
         request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))

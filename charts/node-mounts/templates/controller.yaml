@@ -67,6 +67,7 @@ spec:
             - --holder-owner={{ $name }}-holders
             - --holder-priority-class={{ include "node-mounts.fullname" . }}-holder
             - --holder-linger={{ .Values.holders.linger }}
+            - --holder-max-idle-per-node={{ .Values.holders.maxIdlePerNode }}
             - --holder-grace-period={{ .Values.holders.gracePeriod }}
             - {{ printf "--holder-resources=%s" (toJson (.Values.holders.resources | default dict)) | quote }}
             - {{ printf "--holder-labels=%s" (toJson .Values.holders.podLabels) | quote }}

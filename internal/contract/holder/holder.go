@@ -8,11 +8,13 @@
 package holder
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -32,6 +34,12 @@ const (
 	// NoTenant marks a holder that exists only to make the scheduler bind its claim. The controller replaces it once
 	// it has checked the claim's volume.
 	NoTenant = "none"
+	// DigestAnnotation is the digest to which the holder's tag has resolved. The agent writes it at the first mount, and
+	// the holder then also serves the grants of that digest.
+	DigestAnnotation = "mounts.datalayer.io/holder-digest"
+	// TagExpiredAnnotation is "true" once the holder serves only the grants of its digest. The controller writes it when it
+	// would otherwise delete the holder as idle, so that the next grant of the tag asks the registry again.
+	TagExpiredAnnotation = "mounts.datalayer.io/holder-tag-expired"
 )
 
 // The spec of a holder.
@@ -93,6 +101,7 @@ func (k Key) Source() string { return string(k.Kind) + "/" + strings.Replace(k.N
 // Pod holds the fields of a holder that the agent uses.
 type Pod struct {
 	UID, Name string
+	Created   time.Time
 	// KeyID is the value of Label, and Tenant that of TenantAnnotation.
 	KeyID, Tenant string
 	// Source is what the spec mounts at MountPath, in the format of Key.Source.
@@ -103,6 +112,10 @@ type Pod struct {
 	ContainerID string
 	// Digest is "sha256:HEX" of the image volume, or "" if kubelet does not report it.
 	Digest string
+	// TagDigest is the value of DigestAnnotation. It only selects a holder: the agent checks the volume's own digest.
+	TagDigest string
+	// TagExpired is the value of TagExpiredAnnotation.
+	TagExpired bool
 	// Ending is true if the Pod has been deleted or has finished.
 	Ending bool
 }
@@ -118,7 +131,32 @@ type Ref struct {
 
 // Serves reports whether the holder may be used, now or once it runs, for new mounts of a Pod with this key.
 func (p Pod) Serves(key Key, tenantUID string) bool {
-	matchesKey := p.KeyID == key.ID() && p.Source == key.Source()
+	matchesKey := p.KeyID == key.ID() && p.Source == key.Source() && !p.TagExpired
 	allowsTenant := p.Tenant == "" || p.Tenant == tenantUID
-	return !p.Ending && matchesKey && allowsTenant
+	mountsSource := matchesKey || p.resolvedTo(key)
+	return !p.Ending && mountsSource && allowsTenant
+}
+
+// resolvedTo reports whether key names the digest of the holder's tag, and equals the holder's key in all other respects.
+func (p Pod) resolvedTo(key Key) bool {
+	ofTag := key
+	_, ofTag.Name, _ = strings.Cut(p.Source, "/")
+	return p.TagDigest != "" && p.DigestSource() == key.Source() && p.KeyID == ofTag.ID()
+}
+
+// DigestSource returns the Key.Source that names the holder's image by its digest. It returns "" for a claim, and for a
+// tag whose digest has not been reported.
+func (p Pod) DigestSource() string {
+	reference, isImage := strings.CutPrefix(p.Source, string(grant.KindImage)+"/")
+	digest := cmp.Or(grant.ImageDigest(reference), p.TagDigest)
+	if !isImage || digest == "" {
+		return ""
+	}
+	return Key{Kind: grant.KindImage, Name: grant.PinImage(reference, digest)}.Source()
+}
+
+// ByPreference sorts the holders that serve a digest: the digest's own holder, and then those of tags, oldest first. The
+// agent mounts from the first that runs, and the controller keeps that one.
+func ByPreference(a, b Pod) int {
+	return cmp.Or(cmp.Compare(a.TagDigest, b.TagDigest), a.Created.Compare(b.Created), cmp.Compare(a.Name, b.Name))
 }

@@ -16,6 +16,7 @@ import (
 
 const (
 	defaultHolderLinger      = 5 * time.Minute
+	defaultMaxIdleHolders    = 4
 	defaultHolderGracePeriod = 10 * time.Minute
 	defaultMaxMountsPerPod   = 32 // as in the agent
 )
@@ -32,6 +33,7 @@ func (h *holderFlags) add(cmd *cobra.Command) {
 	f.StringVar(&h.config.Owner, "holder-owner", "", "`name` of the Role in each served namespace, or of the ClusterRole if all are served, with which the holders are deleted; required for the kinds persistentVolumeClaim and image")
 	f.StringVar(&h.config.PriorityClass, "holder-priority-class", "", "`name` of the holders' PriorityClass, which should be above the tenants' and never preempt")
 	f.DurationVar(&h.config.Linger, "holder-linger", defaultHolderLinger, "how long a holder is kept after its last grant is gone, unless it would keep a claim from other nodes")
+	f.Uint16Var(&h.config.MaxIdlePerNode, "holder-max-idle-per-node", defaultMaxIdleHolders, "`number` of holders without a grant that a node keeps; the least recently used are deleted first")
 	f.DurationVar(&h.config.GracePeriod, "holder-grace-period", defaultHolderGracePeriod, "how long an evicted holder keeps its volume for existing mounts, unless its tenants' grace period is longer")
 	f.StringVar(&h.resources, "holder-resources", "{}", "requests and limits of a holder, as `JSON`; others are zero, or what a LimitRange demands")
 	f.StringVar(&h.labels, "holder-labels", "{}", "additional labels of the holders, as `JSON`")

@@ -79,6 +79,9 @@ func TestHolders(t *testing.T) {
 		"no idle holder stays on a cordoned node":         drainedNode,
 		"a holder on a dead node is named":                deadNode,
 		"an image has one holder under any spelling":      imageSpellings,
+		"a tag and its digest share a holder":             tagAndDigest,
+		"a holder in use by digest counts for its user":   sharedHolderIsCharged,
+		"a node keeps the holders that were used last":    idleHoldersOfANode,
 		"a user's holders are limited":                    holdersOfAUser,
 		"a Pod's holders are limited":                     holdersOfAPod,
 		"a dead node gets no holder":                      noHolderOnADeadNode,
@@ -99,6 +102,12 @@ func TestHolders(t *testing.T) {
 			h.run(h.waitForHolder(source, func(p *corev1.Pod) bool { return podinfo.ReadHolder(p).MayBeCached == allow }))
 			h.waitForProblem(tenant, source, "", "")
 		}
+	})
+	t.Run("a tag expires while its digest is in use", func(t *testing.T) {
+		expiredTag(c.on(t).newHolding(), func(args ...string) {
+			kill()
+			kill = c.startHolders(kubeconfig, append(args, "--kinds=volume,image")...)
+		})
 	})
 	t.Run("a restart cleans up and duplicates nothing", func(t *testing.T) {
 		h := c.on(t).newHolding()

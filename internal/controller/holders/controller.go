@@ -75,6 +75,8 @@ type Config struct {
 
 	// Linger is how long a running holder is kept after its last grant is gone.
 	Linger time.Duration
+	// MaxIdlePerNode is how many holders may linger on a node.
+	MaxIdlePerNode uint16
 	// GracePeriod is the least time for which a holder that is evicted keeps its volume for existing mounts.
 	GracePeriod time.Duration
 	// WaitTimeout is how long a tenant waits for something that normally ends by itself, such as provisioning,

@@ -17,7 +17,6 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
@@ -56,32 +55,18 @@ func (c *creations) end(id string) {
 // that now serve only other accounts, because this account cannot end them.
 func (s *shared) chargedTo(ctx context.Context, namespace, account string) (counted, idle []*corev1.Pod) {
 	for _, h := range without(s.holdersOf(namespace, accountIndex(account)), podinfo.IsFinished) {
-		id := h.Labels[holder.Label]
-		tenants, _ := s.tenantsOf(ctx, namespace, id) // reads only the cache
+		needs := s.needsServedBy(ctx, h)
 		switch {
 		case h.DeletionTimestamp != nil:
 			counted = append(counted, h)
-		case len(tenants) == 0:
+		case len(needs) == 0:
 			counted = append(counted, h)
 			idle = append(idle, h)
-		case s.isNeededBy(account, tenants, id):
+		case slices.ContainsFunc(needs, func(n need) bool { return n.User == account || n.podUID == account }):
 			counted = append(counted, h)
 		}
 	}
 	return counted, idle
-}
-
-// isNeededBy reports whether one of the tenants needs the key with this ID on behalf of an account.
-func (s *shared) isNeededBy(account string, tenants []*corev1.Pod, id string) bool {
-	for _, tenant := range tenants {
-		for _, n := range s.needsOf(tenant) {
-			isOfAccount := n.User == account || string(tenant.UID) == account
-			if isOfAccount && n.key.ID() == id {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // charge returns the accounts of the first tenant whose limit has room for a new holder. If there is none, it returns

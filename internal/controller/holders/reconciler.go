@@ -47,7 +47,8 @@ type reconciliation struct {
 
 	tenants []*corev1.Pod // oldest first
 	all     []*corev1.Pod // the key's holders, the most advanced first
-	current *corev1.Pod   // the one of those that is kept, or nil
+	current *corev1.Pod   // the one of those that is kept for the tenants, or nil
+	expired []*corev1.Pod // those that are kept only for their digest; see holder.TagExpiredAnnotation
 
 	// blocked is why the key has no running holder. excluded overrides it for single tenants.
 	blocked  obstacle
@@ -90,10 +91,13 @@ func (c *reconciliation) converge(ctx context.Context) error {
 	if err := c.pruneHolders(ctx); err != nil {
 		return err
 	}
-	if len(c.tenants) == 0 {
-		return c.expire(ctx)
+	if err := c.deleteIdle(ctx); err != nil {
+		return err
 	}
-	c.idleSince = time.Time{}
+	if len(c.tenants) == 0 {
+		return c.expireTag(ctx)
+	}
+	c.noTenantsSince = time.Time{}
 	return c.serve(ctx)
 }
 
@@ -154,7 +158,7 @@ func byProgress(a, b *corev1.Pod) int {
 	return cmp.Or(rank(a)-rank(b), byAge(a, b))
 }
 
-// pruneHolders sets c.current, and deletes the holders that have finished, are unusable or are duplicates.
+// pruneHolders sets c.current and c.expired, and deletes the holders that have finished, are unusable or are duplicates.
 func (c *reconciliation) pruneHolders(ctx context.Context) error {
 	var errs []error
 	for _, h := range c.all {
@@ -169,6 +173,9 @@ func (c *reconciliation) pruneHolders(ctx context.Context) error {
 			c.recordFailure(h, why.asTransient())
 		case podinfo.IsFinished(h):
 			c.recordFailure(h, explainFinished(h))
+		case podinfo.ReadHolder(h).TagExpired:
+			c.expired = append(c.expired, h)
+			continue
 		case c.current == nil:
 			c.current = h
 			continue
@@ -205,41 +212,6 @@ func (c *reconciliation) recordFailure(h *corev1.Pod, why obstacle) {
 	c.backOff(c.now, maxBackoff)
 }
 
-// expire deletes the holder of a key without tenants, after the linger if it may be of use again.
-func (c *reconciliation) expire(ctx context.Context) error {
-	if c.current == nil {
-		return nil
-	}
-	if c.idleSince.IsZero() {
-		c.idleSince = c.now
-	}
-	if end := c.idleSince.Add(c.Linger); c.now.Before(end) && c.mayLinger(ctx) {
-		c.requeueAt(end)
-		return nil
-	}
-	return c.deleteCurrent(ctx)
-}
-
-// mayLinger reports whether the idle c.current can be used again, and is known to block neither a claim nor a drain.
-func (c *reconciliation) mayLinger(ctx context.Context) bool {
-	h := podinfo.ReadHolder(c.current)
-	kind := kindOf(c.current)
-	servesAnyTenant := h.Tenant == ""
-	isReusable := isRunning(c.current) && servesAnyTenant && slices.Contains(c.EnabledKinds, kind)
-	if !isReusable {
-		return false
-	}
-	if kind == grant.KindVolume {
-		claim := c.cachedClaim(c.key.Namespace, h.Source)
-		isDeleted := claim == nil || claim.DeletionTimestamp != nil || predates(c.current, claim)
-		if isDeleted || c.excludesOtherNodes(ctx, claim) {
-			return false
-		}
-	}
-	node, err := c.node(ctx, c.current.Spec.NodeName)
-	return err == nil && !node.Spec.Unschedulable // a drain does not evict a holder that was created during it
-}
-
 // serve keeps or creates the holder of a key with tenants, or sets c.blocked.
 func (c *reconciliation) serve(ctx context.Context) error {
 	d := demand{tenants: without(c.tenants, podinfo.IsTerminating)}
@@ -252,7 +224,11 @@ func (c *reconciliation) serve(ctx context.Context) error {
 			return c.deleteCurrent(ctx)
 		}
 	}
+	preferred, isServed := c.holderOfDigest(c.key)
 	switch {
+	case isServed && preferred.KeyID != c.id: // The holder of a tag serves this digest.
+		c.failure, c.rejection, c.pending = obstacle{}, obstacle{}, obstacle{}
+		return c.deleteCurrent(ctx)
 	case c.current != nil && !c.meets(d):
 		// The replacement waits for the deletion's event. Until then, the cache would show it as a duplicate.
 		c.blocked = d.busy
@@ -380,9 +356,9 @@ func (r *holderReconciler) count(c *reconciliation) {
 	for _, h := range c.all {
 		state := "starting"
 		switch {
-		case h != c.current:
+		case h != c.current && !slices.Contains(c.expired, h):
 			state = "ending"
-		case len(c.tenants) == 0:
+		case !c.states.idleSince(h).IsZero():
 			state = "idle"
 		case isRunning(h):
 			state = "used"

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/internal/contract/holder"
@@ -19,8 +20,8 @@ type state struct {
 	// accepted identifies the bound claim whose volume passed checkVolume for the current holder.
 	accepted types.UID
 
-	idleSince    time.Time               // since when the key has had a holder but no tenants
-	waitingSince map[types.UID]time.Time // since when each tenant has had a transient obstacle
+	noTenantsSince time.Time               // since when the key of a tag has had a holder but no tenants
+	waitingSince   map[types.UID]time.Time // since when each tenant has had a transient obstacle
 
 	// failures counts the holders that failed or were refused in a row. None is created before retryAt.
 	failures int
@@ -46,10 +47,12 @@ func (st *state) backOff(now time.Time, limit time.Duration) {
 
 // states holds the state of each key that has a tenant or a holder, by its ID.
 type states struct {
-	mu   sync.Mutex // guards both maps, but not the values of byID
+	mu   sync.Mutex // guards the maps, but not the values of byID
 	byID map[string]*state
 	// problems has the result of the key's last reconcile, by tenant. The zero Problem means none.
 	problems map[string]map[types.UID]holder.Problem
+	// idle records since when each of the key's lingering holders has been idle.
+	idle map[string]map[types.UID]time.Time
 }
 
 func (s *states) get(id string) *state {
@@ -58,6 +61,7 @@ func (s *states) get(id string) *state {
 	if s.byID == nil {
 		s.byID = map[string]*state{}
 		s.problems = map[string]map[types.UID]holder.Problem{}
+		s.idle = map[string]map[types.UID]time.Time{}
 	}
 	if s.byID[id] == nil {
 		s.byID[id] = &state{}
@@ -70,6 +74,7 @@ func (s *states) forget(id string) {
 	defer s.mu.Unlock()
 	delete(s.byID, id)
 	delete(s.problems, id)
+	delete(s.idle, id)
 }
 
 // setProblems must be called after get.
@@ -85,4 +90,18 @@ func (s *states) problem(id string, tenant types.UID) (p holder.Problem, known b
 	defer s.mu.Unlock()
 	p, known = s.problems[id][tenant]
 	return p, known
+}
+
+// setIdle must be called after get.
+func (s *states) setIdle(id string, since map[types.UID]time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.idle[id] = since
+}
+
+// idleSince returns the zero time unless the holder was lingering at the last reconcile of its key.
+func (s *states) idleSince(h *corev1.Pod) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.idle[h.Labels[holder.Label]][h.UID]
 }

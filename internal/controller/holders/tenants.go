@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// tenantIndex finds tenants by the ID and by the Source of each of their keys.
+// tenantIndex finds tenants by the ID and by the Source of each of their keys, and by digestIndex.
 const tenantIndex = "holder"
 
 // TenantSpec returns the part of a Pod's spec to keep in the cache. Most Pods need no holder, and keep only
@@ -35,7 +35,8 @@ func TenantSpec(p *corev1.Pod, names grant.Names) corev1.PodSpec {
 // need is a grant entry with the key of its holder.
 type need struct {
 	grant.Mount
-	key holder.Key
+	key    holder.Key
+	podUID string
 }
 
 func (s *shared) keysOf(p *corev1.Pod) (keys []holder.Key) {
@@ -65,7 +66,7 @@ func (s *shared) needsOf(p *corev1.Pod) (needs []need) {
 	}
 	for _, m := range mounts {
 		if key, ok := holder.KeyFor(tenant, m.Kind, m.Source); ok && slices.Contains(s.EnabledKinds, m.Kind) {
-			needs = append(needs, need{m, key})
+			needs = append(needs, need{m, key, string(p.UID)})
 		}
 	}
 	return needs
@@ -74,6 +75,9 @@ func (s *shared) needsOf(p *corev1.Pod) (needs []need) {
 func (s *shared) indexTenant(o client.Object) (values []string) {
 	for _, key := range s.keysOf(o.(*corev1.Pod)) {
 		values = append(values, key.ID(), key.Source())
+		if grant.ImageDigest(key.Name) != "" {
+			values = append(values, digestIndex(key.Node, key.Source()))
+		}
 	}
 	return values
 }

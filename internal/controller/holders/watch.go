@@ -72,11 +72,20 @@ func stripHolder(o any) (any, error) {
 }
 
 func indexHolder(o client.Object) []string {
-	if p := o.(*corev1.Pod); podinfo.IsHolder(p) {
-		return []string{p.Labels[holder.Label], podinfo.ReadHolder(p).Source, accountIndex(p.Labels[holder.UserLabel]), accountIndex(p.Labels[holder.PodLabel])}
+	p := o.(*corev1.Pod)
+	if !podinfo.IsHolder(p) {
+		return nil
 	}
-	return nil
+	h := podinfo.ReadHolder(p)
+	values := []string{h.KeyID, h.Source, nodeIndex(p.Spec.NodeName), accountIndex(p.Labels[holder.UserLabel]), accountIndex(p.Labels[holder.PodLabel])}
+	if source := h.DigestSource(); source != "" {
+		values = append(values, digestIndex(p.Spec.NodeName, source))
+	}
+	return values
 }
+
+// nodeIndex returns the index value under which the holders on a node are found.
+func nodeIndex(node string) string { return "node " + node }
 
 // stripWarning keeps the content only of events about a claim or a holder. The watch has to deliver all others too,
 // because no field selector matches the prefix of a name.
@@ -144,6 +153,7 @@ func (s *shared) mapTenant(ctx context.Context, o client.Object) (requests []ctr
 	for _, key := range s.keysOf(o.(*corev1.Pod)) {
 		requests = append(requests, requestFor(key.Namespace, key.ID()))
 		requests = append(requests, s.competingKeys(ctx, key.Namespace, key.Source())...)
+		requests = append(requests, s.keysOfDigest(ctx, key.Namespace, key.Node, key.Source())...)
 	}
 	return requests
 }
@@ -153,7 +163,9 @@ func (s *shared) mapHolder(ctx context.Context, o client.Object) []ctrl.Request 
 	if !podinfo.IsHolder(p) {
 		return nil
 	}
-	return append(s.competingKeys(ctx, p.Namespace, podinfo.ReadHolder(p).Source), requestFor(p.Namespace, p.Labels[holder.Label]))
+	h := podinfo.ReadHolder(p)
+	related := slices.Concat(s.competingKeys(ctx, p.Namespace, h.Source), s.keysOfDigest(ctx, p.Namespace, p.Spec.NodeName, h.DigestSource()))
+	return append(related, requestFor(p.Namespace, h.KeyID))
 }
 
 func (s *shared) mapClaim(ctx context.Context, o client.Object) []ctrl.Request {
@@ -179,8 +191,13 @@ func (s *shared) competingKeys(ctx context.Context, namespace, source string) []
 	return nil
 }
 
-func (s *shared) keysOfSource(ctx context.Context, namespace, source string) (requests []ctrl.Request) {
-	tenants, _ := s.tenantsOf(ctx, namespace, source) // reads only the cache
+func (s *shared) keysOfSource(ctx context.Context, namespace, source string) []ctrl.Request {
+	return s.keysInIndex(ctx, namespace, source, source)
+}
+
+// keysInIndex returns the keys of the holders with an index value, and the keys for a source of the tenants with that value.
+func (s *shared) keysInIndex(ctx context.Context, namespace, value, source string) (requests []ctrl.Request) {
+	tenants, _ := s.tenantsOf(ctx, namespace, value) // reads only the cache
 	for _, tenant := range tenants {
 		for _, key := range s.keysOf(tenant) {
 			if key.Source() == source {
@@ -188,7 +205,7 @@ func (s *shared) keysOfSource(ctx context.Context, namespace, source string) (re
 			}
 		}
 	}
-	for _, h := range s.holdersOf(namespace, source) {
+	for _, h := range s.holdersOf(namespace, value) {
 		requests = append(requests, requestFor(namespace, h.Labels[holder.Label]))
 	}
 	return requests

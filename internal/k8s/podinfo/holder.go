@@ -23,6 +23,9 @@ func ReadHolder(p *corev1.Pod) holder.Pod {
 		MayBeCached: slices.ContainsFunc(p.Spec.Volumes, mayBeCached),
 		ContainerID: runningIDs(p.Status.ContainerStatuses)[holder.Container],
 		Digest:      imageDigest(p.Status),
+		Created:     p.CreationTimestamp.Time,
+		TagDigest:   p.Annotations[holder.DigestAnnotation],
+		TagExpired:  p.Annotations[holder.TagExpiredAnnotation] == "true",
 		Ending:      IsTerminating(p),
 	}
 }
@@ -75,9 +78,12 @@ func imageDigest(st corev1.PodStatus) string {
 // keepHolder copies the fields that only ReadHolder uses to the stripped Pod.
 func keepHolder(stripped, p *corev1.Pod) {
 	stripped.Labels = map[string]string{holder.Label: p.Labels[holder.Label]}
-	if tenant, ok := p.Annotations[holder.TenantAnnotation]; ok {
-		stripped.Annotations[holder.TenantAnnotation] = tenant
+	for _, name := range []string{holder.TenantAnnotation, holder.DigestAnnotation, holder.TagExpiredAnnotation} {
+		if value, ok := p.Annotations[name]; ok {
+			stripped.Annotations[name] = value
+		}
 	}
+	stripped.CreationTimestamp = p.CreationTimestamp
 	stripped.Spec.Volumes = p.Spec.Volumes
 	stripped.Status.ContainerStatuses = p.Status.ContainerStatuses
 }

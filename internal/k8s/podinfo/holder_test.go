@@ -16,8 +16,9 @@ func imageHolder(digest string) *corev1.Pod {
 	image := &corev1.ImageVolumeSource{Reference: "tools:1", PullPolicy: corev1.PullAlways}
 	return &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
-			Name: holder.NamePrefix + "a", UID: "uid",
-			Labels: map[string]string{holder.Label: "key"}, Annotations: map[string]string{holder.TenantAnnotation: "tenant"},
+			Name: holder.NamePrefix + "a", UID: "uid", CreationTimestamp: metav1.Unix(1, 0),
+			Labels:      map[string]string{holder.Label: "key"},
+			Annotations: map[string]string{holder.TenantAnnotation: "tenant", holder.DigestAnnotation: "reported", holder.TagExpiredAnnotation: "true"},
 		},
 		Spec: corev1.PodSpec{
 			Volumes:    []corev1.Volume{{Name: holder.Volume, VolumeSource: corev1.VolumeSource{Image: image}}},
@@ -33,7 +34,10 @@ func imageHolder(digest string) *corev1.Pod {
 func TestAStrippedHolderKeepsWhatTheAgentReads(t *testing.T) {
 	digest := "sha256:" + strings.Repeat("a", 64)
 	p := podinfo.Strip(imageHolder(digest), grant.NamesFor(""), grant.DefaultVolumeName)
-	want := holder.Pod{UID: "uid", Name: p.Name, KeyID: "key", Tenant: "tenant", Source: "image/tools:1", ContainerID: "id", Digest: digest}
+	want := holder.Pod{
+		UID: "uid", Name: p.Name, KeyID: "key", Tenant: "tenant", Source: "image/tools:1", ContainerID: "id", Digest: digest,
+		Created: metav1.Unix(1, 0).Time, TagDigest: "reported", TagExpired: true,
+	}
 	if got := podinfo.ReadHolder(p); !podinfo.IsHolder(p) || got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

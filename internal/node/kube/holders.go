@@ -1,12 +1,14 @@
 package kube
 
 import (
+	"context"
 	"sync"
 
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // Holders returns the node's holders in a namespace, from the informer cache.
@@ -20,6 +22,11 @@ func (c *Controller) Holders(namespace string) []holder.Pod {
 		}
 	}
 	return holders
+}
+
+// WriteHolderDigest sets a holder's holder.DigestAnnotation.
+func (c *Controller) WriteHolderDigest(ctx context.Context, namespace string, h holder.Pod, digest string) error {
+	return c.annotate(ctx, plan.Pod{Namespace: namespace, Name: h.Name, UID: h.UID}, holder.DigestAnnotation, &digest)
 }
 
 // Changed returns a channel that is closed after the next change of the informer cache.

@@ -1,6 +1,7 @@
 package agenttest
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -48,6 +49,17 @@ func (a *API) Holders(string) []holder.Pod {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Collect(maps.Values(a.holders))
+}
+
+// WriteHolderDigest implements delivery.Pods.
+func (a *API) WriteHolderDigest(_ context.Context, _ string, h holder.Pod, digest string) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	h = a.holders[h.UID]
+	h.TagDigest = digest
+	a.holders[h.UID] = h
+	a.notify()
+	return nil
 }
 
 // Changed implements delivery.Pods.

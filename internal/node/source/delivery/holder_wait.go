@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -17,12 +18,16 @@ const (
 	// unreachableRetryInterval is the delay before the next attempt at a holder that kubelet reports as running,
 	// but whose process the agent cannot find or enter.
 	unreachableRetryInterval = 50 * time.Millisecond
+	// reportTimeout is how long a mount waits for the API server to store its holder's digest.
+	reportTimeout = 2 * time.Second
 )
 
-// Pods is the watch cache of the node's Pods.
+// Pods reads the node's Pods from the watch cache, and annotates holders.
 type Pods interface {
 	Pod(uid string) (plan.Pod, bool)
 	Holders(namespace string) []holder.Pod
+	// WriteHolderDigest sets a holder's holder.DigestAnnotation.
+	WriteHolderDigest(ctx context.Context, namespace string, h holder.Pod, digest string) error
 	// Changed returns a channel that is closed after the next change of any Pod.
 	Changed() <-chan struct{}
 }
@@ -81,7 +86,9 @@ func (d *Holder) acquire(ctx context.Context, g Grant) (*anchor.Anchor, error) {
 		return nil, reported
 	}
 	var reason error = errNoHolder
-	for _, h := range d.Pods.Holders(pod.Namespace) {
+	holders := d.Pods.Holders(pod.Namespace)
+	slices.SortFunc(holders, holder.ByPreference)
+	for _, h := range holders {
 		switch {
 		case !h.Serves(key, pod.UID):
 		case h.MayBeCached && !d.AllowCachedImages:
@@ -90,15 +97,37 @@ func (d *Holder) acquire(ctx context.Context, g Grant) (*anchor.Anchor, error) {
 			reason = errHolderStarting
 		default:
 			a, err := d.anchors.Acquire(ctx, h)
-			if !errors.Is(err, anchor.ErrNotRunning) {
-				return a, err
+			if errors.Is(err, anchor.ErrNotRunning) {
+				reason = errHolderUnreachable
+				hasProblem = false // a holder has started, so the reported problem is outdated
+				continue
 			}
-			reason = errHolderUnreachable
-			hasProblem = false // a holder has started, so the reported problem is outdated
+			if err != nil {
+				return nil, err
+			}
+			d.reportDigest(ctx, pod.Namespace, h, a.Ref().Digest)
+			if granted := grant.ImageDigest(key.Name); granted == "" || granted == a.Ref().Digest {
+				return a, nil
+			}
+			a.Done() // The annotation was wrong. Its correction makes the controller start another holder.
 		}
 	}
 	if hasProblem {
 		return nil, reported
 	}
 	return nil, reason
+}
+
+// reportDigest annotates the holder of a tag with its volume's digest. That precedes the mount's status, from which
+// grants learn the digest. A failure costs only a second holder, so it does not fail the mount.
+func (d *Holder) reportDigest(ctx context.Context, namespace string, h holder.Pod, digest string) {
+	namesDigest := h.Source == h.DigestSource()
+	if namesDigest || h.TagDigest == digest {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	if err := d.Pods.WriteHolderDigest(ctx, namespace, h, digest); err != nil {
+		d.Config.Log.Warn("reporting the digest of a holder", "holder", h.Name, "error", err)
+	}
 }

@@ -831,12 +831,12 @@ spec:
 #      # The annotations that the agent, the workspace controller, or else the controller may change.
 #      - name: ownKeys
 #        expression: >-
-# -        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] :
+# -        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports", "mounts.datalayer.io/holder-digest"] :
 # -        variables.isWorkspaceController ? ["runtime-pools.datalayer.io/node-mount-gateway-save-requests"] :
-# -        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-snapshots", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
-# +        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-workspace-reports"] :
+# -        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-snapshots", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "mounts.datalayer.io/holder-tag-expired", "contents.datalayer.io/attachments"]
+# +        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-workspace-reports", "mounts.datalayer.io/holder-digest"] :
 # +        variables.isWorkspaceController ? ["example.org/node-mount-gateway-save-requests"] :
-# +        ["example.org/node-mount-gateway-mounts", "example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-discards", "example.org/node-mount-gateway-snapshots", "example.org/node-mount-gateway-charges", "example.org/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
+# +        ["example.org/node-mount-gateway-mounts", "example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-discards", "example.org/node-mount-gateway-snapshots", "example.org/node-mount-gateway-charges", "example.org/node-mount-gateway-holder-problems", "mounts.datalayer.io/holder-tag-expired", "contents.datalayer.io/attachments"]
 #      # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
 #      - name: revokes
 #        expression: >-
@@ -956,8 +956,8 @@ spec:
 #      - expression: >-
 #          !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
 #        reason: Forbidden
-# -      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
-# +      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
+# -      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-workspace-reports, a holder's digest and nothing else: this request needs another account"
+# +      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-workspace-reports, a holder's digest and nothing else: this request needs another account"
 #      - expression: >-
 #          !variables.isAgent || variables.creates ||
 #          (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
@@ -1020,6 +1020,15 @@ spec:
 #      resourceRules:
 #        # A Binding's labels and annotations are copied to its Pod.
 #        - apiGroups: [""]
+# ...
+#          object.metadata.?labels == oldObject.metadata.?labels &&
+#          ["cluster-autoscaler.kubernetes.io/daemonset-pod","cluster-autoscaler.kubernetes.io/enable-ds-eviction","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+#          (object.metadata.?annotations[?"mounts.datalayer.io/holder-digest"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-digest"] ||
+# -        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts") &&
+# +        request.userInfo.username == "system:serviceaccount:datalayer-system:other-mounts") &&
+#          (object.metadata.?annotations[?"mounts.datalayer.io/holder-tag-expired"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-tag-expired"] ||
+#          false) &&
+#          object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
 --- # ValidatingAdmissionPolicy other-mounts-holder-access: as in least.yaml, except:
 #  apiVersion: admissionregistration.k8s.io/v1
 #  kind: ValidatingAdmissionPolicy

@@ -2175,6 +2175,15 @@ spec:
 #        reason: Forbidden
 #        message: "Pods named node-mounts-holder-* are reserved for the controller of node-mounts: choose another name"
 #      - expression: >-
+# ...
+#          (object.metadata.?annotations[?"mounts.datalayer.io/holder-digest"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-digest"] ||
+#          request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts") &&
+#          (object.metadata.?annotations[?"mounts.datalayer.io/holder-tag-expired"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-tag-expired"] ||
+# -        false) &&
+# +        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller") &&
+#          object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
+#          (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
+#          request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-holder-access: as in least.yaml, except:
 #        matchExpressions:
 #          - key: kubernetes.io/metadata.name

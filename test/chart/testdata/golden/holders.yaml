@@ -298,6 +298,7 @@ subjects:
 # +            - --holder-owner=datalayer-node-mounts-controller-holders
 # +            - --holder-priority-class=datalayer-node-mounts-holder
 # +            - --holder-linger=5m
+# +            - --holder-max-idle-per-node=4
 # +            - --holder-grace-period=10m
 # +            - "--holder-resources={}"
 # +            - "--holder-labels={}"
@@ -420,6 +421,11 @@ subjects:
 #          object.metadata.?labels == oldObject.metadata.?labels &&
 # -        ["cluster-autoscaler.kubernetes.io/daemonset-pod","cluster-autoscaler.kubernetes.io/enable-ds-eviction","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
 # +        ["cluster-autoscaler.kubernetes.io/daemonset-pod","cluster-autoscaler.kubernetes.io/enable-ds-eviction","gke-gcsfuse/volumes","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+#          (object.metadata.?annotations[?"mounts.datalayer.io/holder-digest"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-digest"] ||
+#          request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts") &&
+#          (object.metadata.?annotations[?"mounts.datalayer.io/holder-tag-expired"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-tag-expired"] ||
+# -        false) &&
+# +        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller") &&
 #          object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
 #          (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
 #          request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))
