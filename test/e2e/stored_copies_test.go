@@ -45,7 +45,12 @@ func (w *world) createWorkspace(t *testing.T, target string, spec v1alpha1.Works
 	must(t, err)
 	w.apply(t, string(manifest))
 	m := v1alpha1.Mount{Target: target, Workspace: &v1alpha1.WorkspaceSource{Name: o.Name}}
-	return m.Resume(w.awaitWorkspace(t, o.Name, (*v1alpha1.Workspace).Prepared))
+	o = w.awaitWorkspace(t, o.Name, (*v1alpha1.Workspace).Prepared)
+	entry := m.Resume(o)
+	if digest := o.Status.ImageDigest; digest != "" { // The controller of MountBindings grants the digest too.
+		entry.Source = grant.PinImage(entry.Source, digest)
+	}
+	return entry
 }
 
 // asWorkspace returns the grant of a new temporary workspace with the base, the size and the target of a copy.
