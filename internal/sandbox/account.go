@@ -1,7 +1,7 @@
 package sandbox
 
 import (
-	"cmp"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -51,7 +51,7 @@ func (a account) become() error {
 		return nil // a Pod without the capability SETGID keeps its groups
 	}
 	a.takeStandardStreams()
-	if err := cmp.Or(groupsErr, syscall.Setgid(a.Gid), syscall.Setuid(a.Uid)); err != nil {
+	if err := errors.Join(groupsErr, syscall.Setgid(a.Gid), syscall.Setuid(a.Uid)); err != nil {
 		return cmdline.WithHint(fmt.Errorf("run as %d:%d: %w", a.Uid, a.Gid, err),
 			"the Pod needs runAsUser: 0 and the capabilities SETUID and SETGID; with hostUsers: false, IDs usually end at 65535")
 	}

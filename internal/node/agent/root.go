@@ -47,7 +47,8 @@ func (r *reconciler) rootID() string {
 
 // canBeRoot reports whether a mount includes an init layer.
 func canBeRoot(e journal.Entry) bool {
-	return e.Target == rootfs.Target && e.Identity.Kind == grant.KindImage && e.Identity.IsCopy()
+	isOfImage := e.Holder.Digest != ""
+	return e.Target == rootfs.Target && isOfImage && e.Identity.IsCopy()
 }
 
 // checkRoot is checkView for a container that takes m as its root. It moves the container there if necessary.
