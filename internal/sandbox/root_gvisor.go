@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -15,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
 )
@@ -143,23 +145,29 @@ func followRoot(ctx context.Context, volumes []string, log io.Writer) error {
 	if err := os.Chdir(grant.DefaultMountPath); err != nil { // the status file then stays readable, whatever becomes of "/"
 		return err
 	}
-	current := ""
+	var current string
+	var wasMounted bool
 	for status, readErr := range watchStatus(ctx, ".", waitInterval) {
-		if readErr != nil || status.Root == current {
+		if readErr != nil {
 			continue
 		}
-		if current != "" {
+		isMounted := slices.Contains(status.Mounted, rootfs.Target)
+		// An access to rootfs.Path during a resize makes gVisor detach the root's mounts too.
+		isBroken := current != "" && isMounted && !wasMounted && !isInRoot()
+		wasMounted = isMounted
+		if current != "" && (status.Root != current || isBroken) {
 			if err := pivot.Leave(rootImage); err != nil {
 				return cmdline.WithHint(fmt.Errorf("leave the root, which was unmounted while it was in use: %w", err), "kubelet restarts the container")
 			}
+			current = ""
 		}
-		if current = status.Root; current == "" {
-			continue
+		if isMounted && status.Root != current {
+			if err := pivot.Enter(volumes); err != nil {
+				return cmdline.WithHint(fmt.Errorf("enter the root: %w", err), "if that is about a path of the root, rewind the workspace, or repair it at another target")
+			}
+			current = status.Root
+			warn(log, fillRunOnce())
 		}
-		if err := pivot.Enter(volumes); err != nil {
-			return cmdline.WithHint(fmt.Errorf("enter the root: %w", err), "if that is about a path of the root, rewind the workspace, or repair it at another target")
-		}
-		warn(log, fillRunOnce())
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ type Status struct {
 	ChangesLost map[string]grant.Loss `json:"changes_lost,omitempty"`
 	// Rewound has the last rewind of each mounted target that is a workspace which has been rewound.
 	Rewound map[string]Rewind `json:"rewound,omitempty"`
-	// Root identifies the mount that can be the root filesystem (package rootfs), or is "". It changes with each remount.
+	// Root identifies the filesystem that can be the root (package rootfs), or is "". A resize does not change it.
 	Root string `json:"root,omitempty"`
 	// Unreserved says why the Pod lacks the disk space that it has asked to reserve, and so must not start.
 	Unreserved string `json:"unreserved,omitempty"`

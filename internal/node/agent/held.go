@@ -84,7 +84,7 @@ func (r *reconciler) recheckHeld(ctx context.Context) {
 	if len(h.mounts) == 0 {
 		return
 	}
-	if r.rootID() == "" {
+	if r.rootID() == "" && slices.ContainsFunc(h.mounts, func(m journal.Held) bool { return canBeRoot(m.Entry) }) {
 		r.leaveRoot(ctx) // the attempt at its revocation may have failed
 	}
 	r.state.tree.UnmountOrphanedCopies(ctx, r.state.mounts.targets())
@@ -112,6 +112,12 @@ func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) [
 		}
 	}
 	results := search.Run(ctx)
+	mayBeInRoot := r.attachedRoot() == nil && (r.state.root.leaveErr != nil || r.state.root.resizing != nil)
+	for i, h := range results {
+		if mayBeInRoot && canBeRoot(h.Entry) && h.Reason == "" {
+			results[i].Reason = "a container has not left that root"
+		}
+	}
 	isFree := func(h journal.Held) bool { return h.Reason == "" }
 	for _, h := range results {
 		if isFree(h) && !h.CutOff {

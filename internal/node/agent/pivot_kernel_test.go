@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -23,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
+	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
@@ -50,13 +52,16 @@ func newRootPod(t *testing.T) rootPod {
 	return p
 }
 
-// restartContainer starts the next container in the layout of the root image.
-func (p rootPod) restartContainer() {
+// restartContainer starts the next container in the layout of the root image. edits can change that image.
+func (p rootPod) restartContainer(edits ...func()) {
 	p.t.Helper()
 	must(p.t, p.Ctr.Stop())
 	p.Start(simnode.ContainerOptions{FirstID: highRange, ExtraBinds: map[string]string{p.settings: settingsPath}})
 	for _, dir := range append([]string{rootfs.LauncherDir, rootfs.HiddenDir}, rootfs.MountPoints()...) {
 		must(p.t, p.Ctr.Mkdir(dir, 0o755))
+	}
+	for _, edit := range edits {
+		edit()
 	}
 	must(p.t, p.Ctr.Chdir(rootfs.LauncherDir))
 	// As with a container runtime, these flags are not locked, so the helper could clear them.
@@ -188,10 +193,102 @@ func TestAMountThatCannotBecomeTheRootIsNotReady(t *testing.T) {
 	p.NewHolder("blocked", blocked).Start(newVolume(t, p.N, "srv"))
 	mustRefuse(p.Pod, blocked, grant.CodeMountFailed, settingsPath+": not a directory")
 	p.mustBeInRootImage()
+	mustKeepOnly(p.Pod)
+
+	stacking, dir := rootOf(p.N.PutImage(`{"User": "stacking"}`)), newVolume(t, p.N, "srv/app/file")
+	must(t, os.Symlink("/", dir+settingsPath))
+	p.NewHolder("stacking", stacking).Start(dir)
+	mustRefuse(p.Pod, stacking, grant.CodeMountFailed, "cover the one at "+settingsPath)
+	p.mustBeInRootImage()
 
 	plain := p.N.RunningPod("plain")
 	p.N.API.Update(plain.UID, func(api *plan.Pod) { api.VolumeMounts[0].TakesRoot = true })
 	mustRefuse(plain, holdSystem(t, plain), grant.CodePodUnsupported, "hostUsers: false")
+}
+
+func TestASidecarDoesNotMakeARootReady(t *testing.T) {
+	t.Parallel()
+	p := newRootPod(t)
+	p.StartNamed("sidecar", simnode.ContainerOptions{FirstID: highRange})
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.VolumeMounts[0].ContainerID, api.VolumeMounts[1].ReadOnly = "", true })
+	root := holdSystem(t, p.Pod)
+	p.Grant(root)
+	await.Until(t, "the mount", func() bool { p.Reconcile(); return len(seenBy(t, p.Ctr)) > 0 })
+	if st := p.Status(); st != nil {
+		t.Fatalf("the status is %+v", st)
+	}
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.VolumeMounts[0].ContainerID = p.Ctr.ID() })
+	mustMount(p.Pod, root)
+	p.mustContain("/etc/passwd", "etc/passwd")
+}
+
+func TestProcessesKeepTheirVolumesWhileARootIsResized(t *testing.T) {
+	t.Parallel()
+	p := newRootPod(t)
+	root := workspaceOf(p.N, holdSystem(t, p.Pod))
+	mustMount(p.Pod, root)
+	must(t, p.Ctr.Chdir(filepath.Dir(settingsPath)))
+	root.Size *= 2
+	mustMount(p.Pod, root)
+	p.mustContain("settings/file", "file")
+	must(t, p.Ctr.Chdir(rootfs.LauncherDir))
+	suspend(p.Pod)
+	p.mustBeInRootImage()
+}
+
+func TestLeavingARootDoesNotHideTheUseOfAnotherGrant(t *testing.T) {
+	t.Parallel()
+	p := newRootPod(t)
+	mustMount(p.Pod, holdSystem(t, p.Pod), home("home/ada", "ada"))
+	// Like a descriptor in a socket, this one is in no process of the Pod.
+	hidden, err := os.Open(fmt.Sprintf("/proc/%d/root%sada", p.Ctr.PID(), in))
+	must(t, err)
+	defer hidden.Close()
+	if st := settle(p.Pod); st.Failed["ada"] != grant.CodeHeld {
+		t.Errorf("the status is %+v", st)
+	}
+}
+
+// chrootedView makes processes seem to lack the root's mounts, as after a chroot into one of their volumes.
+type chrootedView struct {
+	agent.Processes
+	isChrooted atomic.Bool
+}
+
+func (v *chrootedView) Mounts(p procs.Process) ([]mnt.Mount, error) {
+	if v.isChrooted.Load() {
+		return nil, nil
+	}
+	return v.Processes.Mounts(p)
+}
+
+func TestARootIsHeldUntilItsContainerHasLeftWhateverThatShows(t *testing.T) {
+	t.Parallel()
+	p := newRootPod(t)
+	view := &chrootedView{Processes: p.N.Processes}
+	p.N.Processes = view
+	p.N.Restart()
+	mustMount(p.Pod, holdSystem(t, p.Pod))
+	top := fmt.Sprintf("/proc/%d/root", p.Ctr.PID())
+	must(t, os.Rename(top+rootfs.LauncherDir, top+"/renamed")) // as a sidecar could
+	view.isChrooted.Store(true)
+	if st := settle(p.Pod); st.Failed[rootfs.Target] != grant.CodeHeld {
+		t.Errorf("the status is %+v", st)
+	}
+	must(t, os.Rename(top+"/renamed", top+rootfs.LauncherDir))
+	mustMount(p.Pod)
+	p.mustBeInRootImage()
+}
+
+func TestTheHelperFollowsNoSymlinkOfAForgedRootImage(t *testing.T) {
+	t.Parallel()
+	p := newRootPod(t)
+	for _, dir := range rootfs.MountPoints() {
+		p.restartContainer(func() { must(t, errors.Join(p.Ctr.Remove(dir), p.Ctr.Symlink("/proc", dir))) })
+		if err := p.enter(t.Context(), newVolume(t, p.N)); err == nil || !strings.Contains(err.Error(), dir+" is not a plain directory") {
+			t.Errorf("with a symlink at %s: %v", dir, err)
+		}
+	}
 }
 
 func TestTheInitLayerReplacesTheSymlinksOfAHostileImage(t *testing.T) {
@@ -239,6 +336,7 @@ func TestTheHelperJoinsOnlyThePodsUserNamespaceAndLacksRightsOnTheNode(t *testin
 func TestATenantWhoRacesTheHelperReachesNothingAndMakesNothingWritable(t *testing.T) {
 	t.Parallel()
 	p := newRootPod(t)
+	must(t, os.Mkdir(inRoot(p.Pod, ""), 0o755)) // the helper covers it
 	outside := newVolume(t, p.N, "secret")
 	must(t, os.Chmod(outside, 0o777))
 	var settings unix.Stat_t

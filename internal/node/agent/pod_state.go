@@ -24,6 +24,7 @@ type podState struct {
 	mounts      mountSet
 	tree        *tree.Tree
 	held        heldState
+	root        rootState
 	request     requestState
 	termination terminationState
 	endNotices  endNotices // as of the last reconcile
@@ -34,8 +35,6 @@ type podState struct {
 	// treeSeenBy holds the IDs of the running containers that are known not to have started before the
 	// tree was published.
 	treeSeenBy []string
-	// failedPivot is the zero value unless a container could not be moved into a root.
-	failedPivot failedPivot
 	// saves holds the last requested save of each workspace, by the ID of its copy.
 	saves map[string]*saveJob
 	// entries are the entries of the last readable grant annotation. The status file is built from them.

@@ -79,6 +79,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	if s.journal.dirty {
 		r.tryWriteJournal()
 	}
+	r.trackResize()
 	r.recheckHeld(ctx)
 	reserveRetry := r.reserveDisk()
 	if found && pod.Node == a.cfg.Policy.Node {

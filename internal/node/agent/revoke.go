@@ -26,7 +26,7 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 	if len(targets) == 0 {
 		return nil
 	}
-	if slices.Contains(targets, rootfs.Target) {
+	if slices.Contains(targets, rootfs.Target) && r.state.root.resizing == nil {
 		r.leaveRoot(ctx)
 	}
 	s := r.state

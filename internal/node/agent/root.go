@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// This file moves containers into the mount at rootfs.Target, and out of it. Their mount tables are the only state, so a
+// This file moves containers into the mount at rootfs.Target, and out of it. Their mount tables show where they are, so a
 // restart of the agent or of a container needs no special case. Under gVisor the launcher pivots, and follows the status
 // file.
 
@@ -28,21 +28,75 @@ const (
 	pivotBackoff = 10 * time.Second
 )
 
-// failedPivot is the last failure to move a container into a root.
-type failedPivot struct {
+// rootState is what the agent remembers about a Pod's root. After a restart, it does without.
+type rootState struct {
+	// resizing is the root's previous mount while that is replaced by one with another size, or nil.
+	resizing *journal.Entry
+	// leaveErr is the result of the last attempt to move the containers out.
+	leaveErr error
+	// failedEnter is the last failure to move one in.
+	failedEnter failedEnter
+}
+
+type failedEnter struct {
 	rootID  string
 	retryAt time.Time
 	err     error
 }
 
-// rootID returns statusfile.Status.Root.
-func (r *reconciler) rootID() string {
+// attachedRoot returns the mount that can be the root, or nil.
+func (r *reconciler) attachedRoot() *mountState {
 	for _, m := range r.state.mounts.attached() {
 		if canBeRoot(m.entry) {
-			return fmt.Sprintf("%s-%d", m.entry.Record.Dev, m.entry.MountedAt.UnixNano())
+			return m
 		}
 	}
-	return ""
+	return nil
+}
+
+// rootID returns statusfile.Status.Root. The kernel reuses no device number while a container is in that filesystem.
+func (r *reconciler) rootID() string {
+	entry := r.state.root.resizing
+	if m := r.attachedRoot(); m != nil {
+		entry = &m.entry
+	}
+	if entry == nil {
+		return ""
+	}
+	return fmt.Sprint(entry.Record.Dev, " ", entry.Record.Flags)
+}
+
+// trackResize updates rootState.resizing. The next mount shows the same filesystem, so containers stay in it. A pivot would
+// leave the working directories of their processes in a root without its volumes.
+func (r *reconciler) trackResize() {
+	current := r.state.root.resizing
+	r.state.root.resizing = nil
+	if m := r.attachedRoot(); m != nil {
+		if m.isDead() {
+			return
+		}
+		current = new(m.entry)
+	}
+	getsMounts := r.pod.Grant != nil && !r.pod.Terminating && !r.pod.Finished
+	if current == nil || !getsMounts || len(r.rootContainers()) == 0 {
+		return
+	}
+	for _, want := range plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy.ForPod(r.pod)).Mounts {
+		resized := current.Identity
+		resized.Size = want.Identity().Size
+		if want.Target() == rootfs.Target && want.Identity() == resized && resized != current.Identity {
+			r.state.root.resizing = current
+		}
+	}
+}
+
+// awaitsRootContainer reports whether m is a root that no container has taken yet, although one of the Pod's is to.
+func (r *reconciler) awaitsRootContainer(m *mountState) bool {
+	return m.target == rootfs.Target && !m.entry.Verified && len(r.rootContainers()) > 0
+}
+
+func (r *reconciler) rootContainers() []plan.VolumeMount {
+	return slices.DeleteFunc(slices.Clone(r.pod.VolumeMounts), func(c plan.VolumeMount) bool { return !c.TakesRoot })
 }
 
 // canBeRoot reports whether a mount includes an init layer.
@@ -63,14 +117,14 @@ func (r *reconciler) checkRoot(ctx context.Context, v mountcheck.View, m *mountS
 	case pivot.IsIn(v.Mounts, *m.entry.Record):
 		return "", ""
 	}
-	last := &r.state.failedPivot
+	last := &r.state.root.failedEnter
 	if last.rootID != r.rootID() || !r.cfg.Clock.Now().Before(last.retryAt) {
 		err := r.enterRoot(ctx, v)
 		if err == nil {
 			return "", ""
 		}
 		r.log.Warn("moving a container into its root", "container", v.Use.Container, "error", err)
-		*last = failedPivot{rootID: r.rootID(), retryAt: r.cfg.Clock.Now().Add(pivotBackoff), err: err}
+		*last = failedEnter{rootID: r.rootID(), retryAt: r.cfg.Clock.Now().Add(pivotBackoff), err: err}
 	}
 	return grant.CodeMountFailed, fmt.Sprintf("it cannot become the root of container %q: %v; if that is about a path of the root, "+
 		"rewind the workspace, or repair it at another target", v.Use.Container, last.err)
@@ -78,8 +132,10 @@ func (r *reconciler) checkRoot(ctx context.Context, v mountcheck.View, m *mountS
 
 // enterRoot moves a container into the mount, from the root image or from a mount that this one has replaced.
 func (r *reconciler) enterRoot(ctx context.Context, v mountcheck.View) error {
-	if err := r.returnToRootImage(ctx, v); err != nil {
-		return err
+	if pivot.MustLeave(v.Mounts) {
+		if err := r.returnToRootImage(ctx, v); err != nil {
+			return err
+		}
 	}
 	table, err := r.cfg.Processes.Mounts(v.Process)
 	if err != nil {
@@ -99,24 +155,29 @@ func (r *reconciler) enterRoot(ctx context.Context, v mountcheck.View) error {
 // leaveRoot returns the Pod's containers to the root image. If the mount stays, the next verification moves them back. A
 // failure stops nothing: the root is then reported as held, or as busy.
 func (r *reconciler) leaveRoot(ctx context.Context) {
-	containers := slices.DeleteFunc(slices.Clone(r.pod.VolumeMounts), func(c plan.VolumeMount) bool { return !c.TakesRoot })
-	if len(containers) == 0 {
+	containers := r.rootContainers()
+	r.state.root.leaveErr, r.state.root.failedEnter = nil, failedEnter{}
+	if len(containers) == 0 || r.pod.HostUsers {
 		return
 	}
 	r.state.mounts.get(rootfs.Target).retainSeen(nil)
 	views, err := r.readViews(containers)
-	for _, v := range views {
-		err = errors.Join(err, r.returnToRootImage(ctx, v))
+	if errors.Is(err, mountcheck.ErrUnknown) {
+		return // none is running
 	}
-	if err != nil && !errors.Is(err, mountcheck.ErrUnknown) {
+	for _, v := range views {
+		// This does not depend on the view's mounts, because a process can hide those with chroot(2).
+		if !v.Process.Gofer {
+			err = errors.Join(err, r.returnToRootImage(ctx, v))
+		}
+	}
+	if err != nil {
 		r.log.Warn("moving the containers out of their root", "error", err)
 	}
+	r.state.root.leaveErr = err
 }
 
 func (r *reconciler) returnToRootImage(ctx context.Context, v mountcheck.View) error {
-	if !pivot.MustLeave(v.Mounts) {
-		return nil
-	}
 	return r.runPivot(ctx, v, func(ctx context.Context, c pivot.Container) error { return c.Leave(ctx) })
 }
 

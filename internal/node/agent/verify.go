@@ -54,6 +54,9 @@ func (r *reconciler) verify(ctx context.Context) error {
 		}
 	}
 	r.compareViews(ctx, views, attached)
+	if slices.ContainsFunc(attached, r.awaitsRootContainer) && !r.problems.has(rootfs.Target) {
+		return tree.NotReadyError("the container that takes the root is not running")
+	}
 	return nil
 }
 
@@ -106,7 +109,8 @@ func (r *reconciler) compareViews(ctx context.Context, views []mountcheck.View, 
 	for _, v := range views {
 		id := v.Use.ContainerID
 		for _, m := range mounts {
-			if m.seenBy[id] {
+			isPremature := r.awaitsRootContainer(m) && !v.Use.TakesRoot
+			if m.seenBy[id] || isPremature {
 				continue
 			}
 			if code, message := r.checkView(ctx, v, m); code != "" {

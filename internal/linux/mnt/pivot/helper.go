@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
@@ -99,9 +100,9 @@ func Main(args []string) (code int, ours bool) {
 			return os.NewSyscallError("setns", err)
 		}
 		if args[1] == leaveCommand {
-			return leaveIfEntered()
+			return leave()
 		}
-		return enter(attachInherited, args[2:])
+		return enter(args[2:])
 	})
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -110,38 +111,88 @@ func Main(args []string) (code int, ours bool) {
 	return 0, true
 }
 
-func attachInherited() error {
+func enter(volumes []string) error {
+	if err := checkLayout(volumes); err != nil {
+		return fmt.Errorf("the container does not run the root image as examples/root/pool.yaml does: %w", err)
+	}
 	if err := unix.MoveMount(rootFD, "", unix.AT_FDCWD, rootfs.StagingDir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
-		return fmt.Errorf("attaching it at %s of the root image: %w", rootfs.StagingDir, err)
+		return os.NewSyscallError("move_mount", err)
+	}
+	// The gateway volume is moved. A copy would be detached with the root, and the kernel would then no longer report a grant
+	// as busy whose files were opened through it.
+	if err := pivotIntoStaging(volumes, unix.MS_MOVE); err != nil {
+		return errors.Join(err, clearStaging())
 	}
 	return nil
 }
 
-// leaveIfEntered follows no symlink, which could make it unmount something else, such as a mask in /proc.
-func leaveIfEntered() error {
-	noSymlinks := &unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY, Resolve: unix.RESOLVE_NO_SYMLINKS}
-	launcherDir, err := unix.Openat2(unix.AT_FDCWD, rootfs.LauncherDir, noSymlinks)
-	if err != nil {
-		return fmt.Errorf("open %s: %w", rootfs.LauncherDir, err)
+// checkLayout makes sure that the source of every mount is a plain directory of the read-only image, or a whole volume on
+// one. The Pod's author chooses that image, and with a symlink could get a copy of a grant, or /proc without its masks.
+func checkLayout(volumes []string) error {
+	directories := rootfs.MountPoints()
+	for _, point := range append([]string{grant.DefaultMountPath, procDir}, volumes...) {
+		if _, isMount := openMount(unix.AT_FDCWD, point); !isMount {
+			return fmt.Errorf("%s is not a mount point", point)
+		}
+		directories = append(directories, path.Dir(point))
 	}
+	for _, dir := range directories {
+		how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV}
+		if _, err := unix.Openat2(unix.AT_FDCWD, dir, how); err != nil {
+			return fmt.Errorf("%s is not a plain directory of its image: %w", dir, err)
+		}
+	}
+	return CheckRootImage()
+}
+
+// openMount opens name without following any symlink, and reports whether it is the root of a mount. The helper exits
+// soon, so it closes no descriptor.
+func openMount(dir int, name string) (fd int, isMount bool) {
+	fd, err := unix.Openat2(dir, name, &unix.OpenHow{Flags: unix.O_PATH, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	if err != nil {
+		return -1, false
+	}
+	var info unix.Statx_t
+	err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &info)
+	return fd, err == nil && info.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+}
+
+// leave succeeds only if the container ends up in a read-only image.
+func leave() error {
+	if launcherDir, hasEntered := openMount(unix.AT_FDCWD, rootfs.LauncherDir); hasEntered {
+		if err := returnThrough(launcherDir); err != nil {
+			return err
+		}
+	}
+	if err := CheckRootImage(); err != nil {
+		return err
+	}
+	return clearStaging()
+}
+
+// returnThrough uncovers the root image in the root's rootfs.LauncherDir, and pivots back into it.
+func returnThrough(launcherDir int) error {
 	if err := unix.Fchdir(launcherDir); err != nil {
 		return os.NewSyscallError("fchdir", err)
 	}
 	if err := detach(path.Base(rootfs.HiddenDir)); err != nil {
 		return err
 	}
-	rootImage, err := unix.Openat2(launcherDir, strings.TrimPrefix(rootfs.OldRoot, rootfs.LauncherDir+"/"), noSymlinks)
-	if err != nil {
-		return fmt.Errorf("open %s: %w", rootfs.OldRoot, err)
+	rootImage, isMount := openMount(launcherDir, strings.TrimPrefix(rootfs.OldRoot, rootfs.LauncherDir+"/"))
+	if !isMount {
+		return fmt.Errorf("the root image is not at %s", rootfs.OldRoot)
 	}
-	var info unix.Statx_t
-	if err := unix.Statx(rootImage, "", unix.AT_EMPTY_PATH, 0, &info); err != nil {
-		return os.NewSyscallError("statx", err)
+	return pivotBack(rootImage)
+}
+
+// clearStaging moves the gateway volume back into the root image, and detaches the rest.
+func clearStaging() error {
+	if gateway, wasMoved := openMount(unix.AT_FDCWD, rootfs.StagingDir+grant.DefaultMountPath); wasMoved {
+		if err := unix.MoveMount(gateway, "", unix.AT_FDCWD, grant.DefaultMountPath, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+			return os.NewSyscallError("move_mount", err)
+		}
 	}
-	if hasEntered := info.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0; !hasEntered {
-		return detach(rootfs.StagingDir)
-	}
-	return leave(rootImage)
+	return detach(rootfs.StagingDir)
 }
 
 // MustLeave reports whether the container with this mount table is in a root, or holds the remains of one.

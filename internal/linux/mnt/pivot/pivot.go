@@ -4,8 +4,8 @@
 // This file contains the steps. They need CAP_SYS_ADMIN only in the user namespace that owns the container's mount
 // namespace, and they change no mount's flags. helper.go runs them on behalf of the node agent.
 //
-// The root image is read-only, so its paths can be trusted. Those of the new root are the tenant's. They are resolved
-// only in a chroot of it that lacks /proc, so a symlink can lead to nothing but the root and the container's volumes.
+// The helper checks the paths of the root image first, which is read-only. Those of the new root can change at any time.
+// They are resolved only in a chroot of it that lacks /proc, so a symlink can lead only to the root and to its volumes.
 package pivot
 
 import (
@@ -47,17 +47,26 @@ func Volumes(table []mnt.Mount) []string {
 	return volumes
 }
 
-// Enter makes the mount at rootfs.Path the root of the caller's own container. volumes is the result of [Volumes].
+// Enter makes the mount at rootfs.Path the root of the caller's own container, which must exit after a failure. volumes is
+// the result of [Volumes].
 func Enter(volumes []string) error {
 	return withOwnDirectories(func() error {
-		return enter(func() error { return bind(rootfs.Path, rootfs.StagingDir, 0) }, volumes)
+		if err := bind(rootfs.Path, rootfs.StagingDir, 0); err != nil {
+			return err
+		}
+		return pivotIntoStaging(volumes, unix.MS_BIND|unix.MS_REC) // a nested namespace cannot move the mounts that it inherits
 	})
 }
 
 // Leave undoes Enter. rootImage is "/" as it was opened before that, so Leave does not access the root, which may have
 // been cut off.
 func Leave(rootImage *os.File) error {
-	return withOwnDirectories(func() error { return leave(int(rootImage.Fd())) })
+	return withOwnDirectories(func() error {
+		if err := pivotBack(int(rootImage.Fd())); err != nil {
+			return err
+		}
+		return detach(rootfs.StagingDir)
+	})
 }
 
 // withOwnDirectories runs call on a thread that shares neither its root directory nor its working directory.
@@ -68,23 +77,6 @@ func withOwnDirectories(call func() error) error {
 		}
 		return call()
 	})
-}
-
-// enter makes the mount that attach puts on rootfs.StagingDir the root. Only its last step affects other processes.
-func enter(attach func() error, volumes []string) error {
-	if err := CheckRootImage(); err != nil {
-		return err
-	}
-	if err := os.Chdir("/"); err != nil {
-		return err
-	}
-	if err := attach(); err != nil {
-		return err
-	}
-	if err := pivotIntoStaging(volumes); err != nil {
-		return errors.Join(err, detach(rootfs.StagingDir))
-	}
-	return nil
 }
 
 // CheckRootImage returns an error unless the caller's root is read-only.
@@ -99,11 +91,16 @@ func CheckRootImage() error {
 	return nil
 }
 
-func pivotIntoStaging(volumes []string) error {
+// pivotIntoStaging makes the mount at rootfs.StagingDir the root, in its last step. gatewayFlags are those with which
+// mount(2) takes the gateway volume along.
+func pivotIntoStaging(volumes []string, gatewayFlags uintptr) error {
+	if err := os.Chdir("/"); err != nil {
+		return err
+	}
 	if err := unix.Chroot(rootfs.StagingDir); err != nil {
 		return os.NewSyscallError("chroot", err)
 	}
-	putOld, err := furnish(volumes)
+	putOld, err := furnish(volumes, gatewayFlags)
 	defer putOld.Close() // it may be nil
 	if err := errors.Join(err, os.NewSyscallError("chroot", unix.Chroot("."))); err != nil {
 		return err
@@ -116,7 +113,7 @@ func pivotIntoStaging(volumes []string) error {
 
 // furnish gives the new root all of the container's mounts, and opens its rootfs.OldRoot. It runs in the chroot, with its
 // working directory outside: "/dev" is a path of the new root, and "./dev" one of the root image.
-func furnish(volumes []string) (putOld *os.File, err error) {
+func furnish(volumes []string, gatewayFlags uintptr) (putOld *os.File, err error) {
 	for _, dir := range []string{rootfs.GatewayParent, grant.DefaultMountPath, rootfs.LauncherDir, procDir} {
 		if err := makeRealDirectory(dir); err != nil {
 			return nil, err
@@ -126,8 +123,7 @@ func furnish(volumes []string) (putOld *os.File, err error) {
 	if err := bind(rootfs.GatewayParent, rootfs.GatewayParent, 0); err != nil {
 		return nil, err
 	}
-	// The gateway volume follows the others, so that no symlink can place one of those in a grant.
-	volumes = append(slices.Clone(volumes), grant.DefaultMountPath, rootfs.LauncherDir)
+	volumes = append(slices.Clone(volumes), rootfs.LauncherDir)
 	for _, point := range volumes {
 		if err := takeAlong(point); err != nil {
 			return nil, err
@@ -142,12 +138,25 @@ func furnish(volumes []string) (putOld *os.File, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return putOld, errors.Join(
-		bind("/", rootfs.BindDir, 0),
-		bind("."+rootfs.EmptyDir, rootfs.HiddenDir, 0),
-		bind("."+rootfs.EmptyDir, rootfs.Path, 0), // otherwise `chown -R /mnt` would change the whole root
-		bind("."+procDir, procDir, unix.MS_REC),
-	)
+	if err := errors.Join(bind("/", rootfs.BindDir, 0), hide(rootfs.HiddenDir)); err != nil {
+		return putOld, err
+	}
+	// The gateway volume follows the others, so that no symlink can place one of those in a grant.
+	if err := mount("."+grant.DefaultMountPath, grant.DefaultMountPath, gatewayFlags); err != nil {
+		return putOld, err
+	}
+	if err := hide(rootfs.Path); err != nil { // otherwise `chown -R /mnt` would change the whole root
+		return putOld, err
+	}
+	return putOld, bind("."+procDir, procDir, unix.MS_REC)
+}
+
+// hide covers a directory of the new root with an empty one, unless an earlier pivot has done that.
+func hide(dir string) error {
+	if IsSameFile("."+rootfs.EmptyDir, dir) {
+		return nil
+	}
+	return bind("."+rootfs.EmptyDir, dir, 0)
 }
 
 // makeRealDirectory creates a directory unless it exists. It refuses a symlink, which could be changed later.
@@ -198,30 +207,35 @@ func IsSameFile(a, b string) bool {
 	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }
 
-// leave makes the directory rootImage the root again. Afterwards, only open files keep the other root in use.
-func leave(rootImage int) error {
+// pivotBack makes the directory rootImage the root again, and leaves the other root at rootfs.StagingDir.
+func pivotBack(rootImage int) error {
 	if err := unix.Fchdir(rootImage); err != nil {
 		return os.NewSyscallError("fchdir", err)
 	}
-	if err := unix.PivotRoot(".", "."+rootfs.StagingDir); err != nil {
-		return os.NewSyscallError("pivot_root", err)
-	}
-	return detach(rootfs.StagingDir)
+	return os.NewSyscallError("pivot_root", unix.PivotRoot(".", "."+rootfs.StagingDir))
 }
 
 // bind uses mount(2), because gVisor cannot pivot into a mount from open_tree(2). The new mount inherits all flags.
 func bind(source, target string, flags uintptr) error {
-	if err := unix.Mount(source, target, "", unix.MS_BIND|flags, ""); err != nil {
+	return mount(source, target, unix.MS_BIND|flags)
+}
+
+func mount(source, target string, flags uintptr) error {
+	if err := unix.Mount(source, target, "", flags, ""); err != nil {
 		return &fs.PathError{Op: "mount", Path: target, Err: err}
 	}
 	return nil
 }
 
-// detach unmounts lazily what is at point, if anything.
+// detach lazily unmounts all that is stacked on point, if anything.
 func detach(point string) error {
-	err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
-	if err != nil && !errors.Is(err, unix.EINVAL) {
-		return &fs.PathError{Op: "umount", Path: point, Err: err}
+	for {
+		err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+		if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
+			return nil
+		}
+		if err != nil {
+			return &fs.PathError{Op: "umount", Path: point, Err: err}
+		}
 	}
-	return nil
 }

@@ -1,5 +1,6 @@
 """What root_test.go provides, in addition to lab.py."""
 
+import difflib
 import json
 import os
 import re
@@ -93,4 +94,5 @@ def own_sandbox(name, **options):
 
 def compare_with_own_container(sandbox, own, workdir="/"):
     script = Path(__file__).with_name("ordinary.sh").read_text()
-    assert output(sandbox, script, timeout=600) == output(own, script, timeout=600, cwd=workdir)
+    expected, got = output(own, script, timeout=600, cwd=workdir), output(sandbox, script, timeout=600)
+    assert got == expected, "\n".join(difflib.unified_diff(expected.splitlines(), got.splitlines()))
