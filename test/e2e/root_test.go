@@ -109,7 +109,7 @@ func pushTinyImage(t *testing.T) {
 		_, err := archive.Write([]byte(content))
 		must(t, err)
 	}
-	for _, dir := range strings.Fields("bin etc proc root run run/lock srv srv/app var") {
+	for _, dir := range strings.Fields("bin etc mnt opt proc root run run/lock srv srv/app var") {
 		add(tar.Header{Name: dir + "/"}, "")
 	}
 	add(tar.Header{Name: "run/db/", Mode: 0o2775, Uid: 70, Gid: 70}, "")

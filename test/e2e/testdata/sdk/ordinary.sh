@@ -9,8 +9,7 @@ env | grep -E '^(HOME|PATH|PWD|LANG|FLAVOR|CONDA_PREFIX)=' | sort
 grep -E '^(Cap(Prm|Eff|Bnd)|NoNewPrivs|Seccomp):' /proc/self/status
 echo reopened >/dev/stderr
 
-# The container's own mount points are the only other names.
-ls / | grep -vxE 'mnt|opt'
+ls /
 stat -c '%n %F %u:%g %a' / /bin /etc /etc/passwd /root /tmp /var /var/run /run/lock
 readlink -f /bin/sh /var/run /tmp/..
 cat /etc/resolv.conf
