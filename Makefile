@@ -252,6 +252,19 @@ $(ROOT_ASSETS):
 	@echo "building images from packages (once; cached in $@)"
 	@tools/root-assets $@
 
+# Harbor, with the newer Python that it needs. Only one test of `make soak` runs it.
+HARBOR_PYTHON := python==3.12.15 pip==26.2.1
+HARBOR        := $(CACHE)/harbor-$(shell { cat test/e2e/testdata/harbor.txt; echo $(HARBOR_PYTHON); } | $(SHA256) | cut -c1-12)
+e2e: export NODE_MOUNTS_HARBOR = $(HARBOR)
+e2e: $(if $(findstring Harbor,$(E2E)),check-harbor)
+$(HARBOR)/bin/harbor: | $(HARBOR)/installed
+	@$(HARBOR)/bin/pip install -q --root-user-action=ignore --no-deps -r test/e2e/testdata/harbor.txt
+
+.PHONY: check-harbor
+check-harbor: wheel $(HARBOR)/bin/harbor ## check the types and the requirements of the environment for Harbor (python3-venv, micromamba)
+	$(HARBOR)/bin/pip install -q --dry-run --no-index "$$(echo bin/python/*.whl)[harbor]"
+	cd python && $(HARBOR)/bin/mypy src/node_mounts/harbor.py
+
 # The files of the workspace in `make bench BENCH=SDK`.
 SDK_PACKAGES := $(CACHE)/sdk-packages-$(shell $(SHA256) test/e2e/testdata/sdk/packages.txt | cut -c1-12)
 e2e: export NODE_MOUNTS_SDK_PACKAGES = $(SDK_PACKAGES)
@@ -458,6 +471,7 @@ check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and th
 $(KUBERNETES)/installed:     PACKAGES = $(KUBERNETES_PACKAGES)
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
 $(HELM)/installed:           PACKAGES = $(HELM_PACKAGE)
+$(HARBOR)/installed:         PACKAGES = $(HARBOR_PYTHON)
 $(MINIO)/installed:          PACKAGES = $(MINIO_PACKAGE)
 $(NODEJS)/installed:         PACKAGES = $(NODEJS_PACKAGE)
 $(RCLONE)/installed:         PACKAGES = $(RCLONE_PACKAGE)
@@ -465,7 +479,7 @@ $(STORES)/installed:         PACKAGES = $(STORE_PACKAGES)
 $(OLDEST)/installed:         PACKAGES = $(OLDEST_PACKAGES)
 $(RELEASE_TOOLS)/installed:  PACKAGES = $(RELEASE_PACKAGES)
 $(WORKFLOW_TOOLS)/installed: PACKAGES = $(WORKFLOW_PACKAGES)
-$(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(MINIO) $(NODEJS) $(RCLONE) $(STORES) $(OLDEST) $(RELEASE_TOOLS) $(WORKFLOW_TOOLS)):
+$(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(HARBOR) $(MINIO) $(NODEJS) $(RCLONE) $(STORES) $(OLDEST) $(RELEASE_TOOLS) $(WORKFLOW_TOOLS)):
 	@command -v micromamba >/dev/null || { echo "make: $(PACKAGES) are installed with micromamba, which is not in PATH." >&2; \
 		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
 	@echo "installing $(PACKAGES) (once; cached in $(@D))"

@@ -1,0 +1,60 @@
+package e2e_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const (
+	harborPage = "docs/tasks/harbor.md"
+	harborEnv  = "NODE_MOUNTS_HARBOR" // directory: a Python installation with Harbor
+)
+
+// TestRootsRunHarborsTasks starts the page's pool, and runs testdata/sdk/test_harbor.py.
+//
+//soak:only roots
+func TestRootsRunHarborsTasks(t *testing.T) {
+	w := newRootWorld(t)
+	pushHarborImages(t)
+	manifest, err := os.ReadFile("../../examples/root/pool.yaml")
+	must(t, err)
+	for _, runtime := range rootRuntimes() {
+		t.Run(runtime.name, func(t *testing.T) {
+			admin := w.admin
+			admin.dir = t.TempDir()
+			pool := strings.NewReplacer(runtime.edits...).Replace(string(manifest))
+			must(t, os.WriteFile(filepath.Join(admin.dir, "pool.yaml"), []byte(pool), 0o600))
+			toLocal := strings.NewReplacer("examples/root/", "", "docker.io", rootRegistry)
+			admin.do(t, toLocal.Replace(commandsWith(t, harborPage, "kubectl apply")))
+			defer admin.do(t, "kubectl -n "+runtimes+" delete --cascade=foreground sandboxwarmpool/harbor sandboxtemplate/harbor")
+			w.warmUp(t, "harbor", 3)
+
+			// The page's reader forwards ports, which cannot reach gVisor. With this variable, the client connects
+			// as it does in a Pod.
+			user, connection := admin, ""
+			if runtime.name == gvisor {
+				user, connection = w.service, "KUBERNETES_SERVICE_HOST="
+			}
+			t.Log(user.do(t, `cd "$REPOSITORY/test/e2e/testdata/sdk"
+export PATH="$`+harborEnv+`/bin:$PATH" PYTHONPATH="$REPOSITORY/python/src" POOL=harbor REGISTRY=`+rootRegistry+` `+connection+`
+pytest -v --tb=short --durations=0 -p no:cacheprovider test_harbor.py`))
+		})
+	}
+}
+
+// pushHarborImages pushes the images of tools/root-assets, and variants of them with other settings.
+func pushHarborImages(t *testing.T) {
+	t.Helper()
+	pushAssets(t)
+	for _, image := range []struct{ name, base, settings string }{
+		{"as-ada", "debian", `"User": "ada", "WorkingDir": "/home/ada"`},
+		{"entrypoint", "musl", `"Entrypoint": ["sh", "-c", "httpd -p 9090 -h /etc && exec \"$@\"", "sh"]`},
+		{"bad-entrypoint", "musl", `"Entrypoint": ["false"]`},
+	} {
+		layer, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), image.base+".tar"))
+		must(t, err)
+		pushConfigured(t, "library/"+image.name, "v1", layer, `{"Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"], `+image.settings+`}`)
+	}
+}
