@@ -52,4 +52,6 @@ type Config struct {
 	WorkingDir string   `json:"WorkingDir,omitempty"`
 	// User is USER or USER:GROUP, each a name or a number.
 	User string `json:"User,omitempty"`
+	// Entrypoint is for clients, such as the environment for Harbor. The launcher does not run it.
+	Entrypoint []string `json:"Entrypoint,omitempty"`
 }

@@ -27,8 +27,10 @@ const (
 	maxBlobs = 16
 	// maxManifests is how many entries of an index are considered. Official images have about 20.
 	maxManifests = 128
-	// maxVariables and maxSettings limit the ENV by its items, and with the WORKDIR and the USER by its bytes.
+	// maxVariables and maxSettings limit the ENV by its items, and with the other settings by its bytes.
 	maxVariables, maxSettings = 1024, 128 << 10
+	// maxArguments limits the items of the ENTRYPOINT.
+	maxArguments = 1024
 )
 
 // descriptor is the part of an OCI descriptor that has no list or map.
@@ -59,6 +61,7 @@ func (s ContentStores) Config(imageDigest string) (rootfs.Config, error) {
 			Env        [maxVariables + 1]string
 			WorkingDir string
 			User       string
+			Entrypoint [maxArguments + 1]*string // an argument may be empty
 		} `json:"config"`
 	}
 	if err := s.decode(configDigest, &image); err != nil {
@@ -74,6 +77,15 @@ func (s ContentStores) Config(imageDigest string) (rootfs.Config, error) {
 	}
 	if len(config.Env) > maxVariables || size > maxSettings {
 		return rootfs.Config{}, fmt.Errorf("its ENV has more than %d variables or %d bytes", maxVariables, maxSettings)
+	}
+	for _, argument := range image.Config.Entrypoint {
+		if argument != nil {
+			config.Entrypoint = append(config.Entrypoint, *argument)
+			size += len(*argument)
+		}
+	}
+	if len(config.Entrypoint) > maxArguments || size > maxSettings {
+		return rootfs.Config{}, fmt.Errorf("its ENTRYPOINT has more than %d arguments or, with its ENV, %d bytes", maxArguments, maxSettings)
 	}
 	return config, nil
 }

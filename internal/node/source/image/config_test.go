@@ -35,7 +35,7 @@ func (s store) put(format string, args ...any) string {
 }
 
 func (s store) manifest(workingDir string) string {
-	return s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Env": ["A=1"], "WorkingDir": %q}}`, workingDir))
+	return s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Env": ["A=1"], "Entrypoint": ["init", ""], "WorkingDir": %q}}`, workingDir))
 }
 
 func (s store) index(descriptors ...string) string {
@@ -57,7 +57,7 @@ func TestTheConfigurationIsThatOfTheManifestWhichTheNodeHasPulled(t *testing.T) 
 		"an index in another one": s.index(fmt.Sprintf(`{"digest": %q}`, s.index(on(runtime.GOARCH, own)))),
 	} {
 		config, err := image.ContentStores{filepath.Join(s.dir, "absent"), s.dir}.Config(top)
-		if err != nil || config.WorkingDir != "/own" || len(config.Env) != 1 {
+		if err != nil || config.WorkingDir != "/own" || len(config.Env) != 1 || len(config.Entrypoint) != 2 {
 			t.Errorf("%s has %+v, %v", name, config, err)
 		}
 	}
@@ -95,6 +95,8 @@ func TestAnImageCannotMakeTheAgentUseMuchMemoryOrDisk(t *testing.T) {
 		"many manifests":  s.put(`{"manifests": [%s]}`, zeros),
 		"many variables":  s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Env": [%s]}}`, zeros)),
 		"a long variable": s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Env": ["A=%s"]}}`, zeros)),
+		"many arguments":  s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Entrypoint": [""%s]}}`, strings.Repeat(`,""`, 300_000))),
+		"a long argument": s.put(`{"config": {"digest": %q}}`, s.put(`{"config": {"Entrypoint": [%q]}}`, zeros)),
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
