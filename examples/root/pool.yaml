@@ -43,6 +43,8 @@ spec:
             - --state-dir=/.node-mounts/volumes/state
             - --
             - /.node-mounts/volumes/programs/sandboxd
+            - --rest-port=8080
+            - --grpc-port=9090
           readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
           livenessProbe: {httpGet: {path: /v1/health, port: 8080}, timeoutSeconds: 10, failureThreshold: 6}
           securityContext:

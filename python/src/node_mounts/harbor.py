@@ -43,7 +43,7 @@ RENEW_INTERVAL = 60
 # How many seconds a call may wait for the API server, or for progress of an upload.
 TIMEOUT = 300
 # The node agent writes the image's configuration here (internal/contract/rootfs).
-IMAGE_CONFIG = "/.node-mounts-image.json"
+IMAGE_CONFIG = "/.node-mounts/root/.node-mounts/image.json"
 # A file in the trial's directory. A verifier that runs in a sandbox of its own must find it too.
 FAILURE_FILE = "sandbox-failure.txt"
 
@@ -154,7 +154,8 @@ class Environment(BaseEnvironment):
             created = await self.ensure_dirs(self._mount_targets(writable_only=True))
             if created and created.return_code != 0:
                 raise RuntimeError(f"cannot prepare the image, which needs bash or BusyBox: {created.stderr}")
-            if entrypoint := json.loads(await self._as_root(f"cat {IMAGE_CONFIG}")).get("Entrypoint"):
+            entrypoint = json.loads(await self._as_root(f"cat {IMAGE_CONFIG}")).get("Entrypoint", [])
+            if any(entrypoint):  # [""] resets that of a base image
                 self._spawn(self._run_entrypoint(entrypoint))
             await self._upload_environment_dir_after_start()
 
