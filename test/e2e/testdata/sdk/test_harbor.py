@@ -245,21 +245,41 @@ def test_a_hostile_download_stays_in_its_directory():
     assert [path for path in Path("logs").iterdir() if path.exists() and path.samefile(victim)] == []
 
 
-def test_a_claim_is_renewed_and_a_pod_that_is_replaced_between_commands_fails_the_trial(monkeypatch):
+def test_a_claim_is_renewed(monkeypatch):
     monkeypatch.setattr("node_mounts.harbor.RENEW_INTERVAL", 1)
+    expiries = set()
+
+    def is_renewed_twice():
+        expiries.add(claims()[0]["spec"]["lifecycle"]["shutdownTime"])
+        return len(expiries) > 2
 
     async def run():
+        async with started(MUSL):
+            await asyncio.to_thread(until, is_renewed_twice)
+
+    asyncio.run(run())
+
+
+def replace(pod):
+    kubectl("delete", "pod", pod)
+    kubectl("wait", "--for=create", "--timeout=3m", "pod", pod)
+
+
+def restart(pod):
+    kubectl("exec", pod, "-c", "sandbox", "--", "killall", "-KILL", "sandboxd", check=False)
+    kubectl("wait", "--for=jsonpath={.status.containerStatuses[0].restartCount}=1", "--timeout=3m", "pod", pod)
+
+
+@pytest.mark.parametrize("disrupt", [replace, restart])
+def test_a_loss_between_two_commands_fails_the_trial(disrupt):
+    async def run():
         async with started(MUSL) as environment:
-            for _ in range(2):
-                before = claims()[0]["spec"]["lifecycle"]
-                await asyncio.to_thread(until, lambda: claims()[0]["spec"]["lifecycle"] != before)
             (pod,) = claimed_pods()
-            kubectl("delete", "pod", pod)
-            kubectl("wait", "--for=create", "--timeout=3m", "pod", pod)
-            kubectl("wait", "--for=condition=Ready", "--timeout=3m", "pod", pod)
-            with pytest.raises(RuntimeRequestError, match="Pod was deleted"):
+            await asyncio.to_thread(disrupt, pod)
+            await asyncio.to_thread(kubectl, "wait", "--for=condition=Ready", "--timeout=3m", "pod", pod)
+            with pytest.raises(RuntimeRequestError, match="deleted or has restarted"):
                 await environment.exec("true")
-        with pytest.raises(RuntimeRequestError, match="Pod was deleted"):
+        with pytest.raises(RuntimeRequestError, match="deleted or has restarted"):
             async with started(MUSL):  # as for a separate verifier
                 pass
 
