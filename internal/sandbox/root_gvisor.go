@@ -155,7 +155,8 @@ func followRoot(ctx context.Context, volumes []string, log io.Writer) error {
 		// An access to rootfs.Path during a resize makes gVisor detach the root's mounts too.
 		isBroken := current != "" && isMounted && !wasMounted && !isInRoot()
 		wasMounted = isMounted
-		if current != "" && (status.Root != current || isBroken) {
+		isOutdated := current != "" && status.Root != current
+		if isOutdated || isBroken {
 			if err := pivot.Leave(rootImage); err != nil {
 				return cmdline.WithHint(fmt.Errorf("leave the root, which was unmounted while it was in use: %w", err), "kubelet restarts the container")
 			}

@@ -112,7 +112,8 @@ func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) [
 		}
 	}
 	results := search.Run(ctx)
-	mayBeInRoot := r.attachedRoot() == nil && (r.state.root.leaveErr != nil || r.state.root.resizing != nil)
+	hasLeft := r.state.root.leaveErr == nil && r.state.root.resizing == nil
+	mayBeInRoot := r.attachedRoot() == nil && !hasLeft
 	for i, h := range results {
 		if mayBeInRoot && canBeRoot(h.Entry) && h.Reason == "" {
 			results[i].Reason = "a container has not left that root"

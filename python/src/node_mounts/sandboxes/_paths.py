@@ -28,5 +28,5 @@ class FilesCall:
         if paths == self.paths:
             return urlunsplit(self._url)
         encoded = "%2F" + quote(paths[0].removeprefix("/"))
-        query = self._query | {"destination": path for path in paths[1:]}
+        query = self._query | {"destination": paths[1]} if len(paths) > 1 else self._query
         return urlunsplit(self._url._replace(path=FILES_ENDPOINT + encoded + self._action, query=urlencode(query)))
