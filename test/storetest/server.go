@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"syscall"
 	"testing"
 	"time"
@@ -107,7 +108,16 @@ func start(t testing.TB, c *exec.Cmd) {
 	t.Helper()
 	output := &textlog.Log{}
 	c.Stdout, c.Stderr = output, output
-	must(t, c.Start())
+	started, stopped := make(chan error), make(chan struct{})
+	t.Cleanup(func() { close(stopped) })
+	go func() {
+		// Pdeathsig is sent when the forking thread exits, so no goroutine that ends its thread may get this one.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		started <- c.Start()
+		<-stopped
+	}()
+	must(t, <-started)
 	t.Cleanup(func() {
 		_ = c.Process.Kill()
 		_ = c.Wait()
