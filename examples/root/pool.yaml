@@ -57,7 +57,7 @@ spec:
           volumeMounts:
             - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer, readOnly: true}
             - {name: programs, mountPath: /.node-mounts/volumes/programs, readOnly: true}
-            - {name: state, mountPath: /.node-mounts/volumes/state}
+            - {name: state, mountPath: /.node-mounts/volumes/state}   # marks the container that takes the root
             - {name: run, mountPath: /run}
       volumes:
         - {name: node-mount-gateway, emptyDir: {medium: Memory, sizeLimit: 1Mi}}

@@ -20,9 +20,6 @@ import (
 
 // This file starts commands in a root as the image's own container would. ADR 71 has the design.
 
-// runFilledFile exists once fillRun has succeeded in this Pod.
-const runFilledFile = rootfs.StateDir + "/run-filled"
-
 // isRootContainer reports whether this process is in a container of the root image, before or after its pivot.
 func isRootContainer() bool {
 	_, err := os.Lstat(rootfs.BindDir)
@@ -67,14 +64,21 @@ func openRoot() (r root, _ error) {
 	return r, fillRunOnce()
 }
 
+// fillRunOnce fills /run unless that has succeeded for this root. A Pod can get one root after another, and each comes
+// with a newly written init layer.
 func fillRunOnce() error {
-	if _, err := os.Lstat(runFilledFile); err == nil {
+	config, err := os.Stat(rootfs.BindDir + rootfs.ConfigFile)
+	if err != nil {
+		return fmt.Errorf("identify the root: %w", err)
+	}
+	marker := fmt.Sprintf("%s/run-filled-%d", rootfs.StateDir, config.ModTime().UnixNano())
+	if _, err := os.Lstat(marker); err == nil {
 		return nil
 	}
 	if err := fillRun(); err != nil {
 		return cmdline.WithHint(fmt.Errorf("fill %s: %w", runDir, err), "mount an emptyDir there")
 	}
-	return os.WriteFile(runFilledFile, nil, 0o644)
+	return os.WriteFile(marker, nil, 0o644)
 }
 
 // fillRun gives the container's /run the directories of the image's, such as /run/postgresql, and a symlink to each of
@@ -128,7 +132,7 @@ func (r root) user() string {
 	return r.config.User
 }
 
-// prepareCommand is findAccount, and gives this process the image's variables for that user.
+// prepareCommand looks up a command's user, and gives this process the image's variables for that user.
 func (r root) prepareCommand(user string, keep []string) (account, error) {
 	as, err := findAccount(user)
 	if err != nil {

@@ -70,6 +70,10 @@ func checkTemplate(volume string, table []mnt.Mount) error {
 	if volume != grant.DefaultMountPath {
 		return cmdline.Usage(fmt.Errorf("a root cannot come from %s", volume), "mount the gateway volume at "+grant.DefaultMountPath)
 	}
+	isInTheWay := func(m mnt.Mount) bool { return m.Point == rootfs.GatewayParent || m.Point == rootfs.LauncherDir }
+	if i := slices.IndexFunc(table, isInTheWay); i >= 0 && !isInRoot() {
+		return cmdline.Usage(fmt.Errorf("a root cannot keep a volume at %s", table[i].Point), "change its mountPath")
+	}
 	for _, dir := range []string{rootfs.StateDir, runDir} {
 		if err := unix.Access(dir, unix.W_OK); err != nil {
 			return cmdline.Usage(fmt.Errorf("write to %s: %w", dir, err), "mount an emptyDir there")

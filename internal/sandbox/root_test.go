@@ -143,6 +143,8 @@ func TestTheLauncherRefusesAContainerThatCouldGetNoRoot(t *testing.T) {
 	c.start(nil, "root", "start").exits(2, "set hostUsers: false")
 	must(t, unix.Unmount(c.dir+"/run", 0))
 	c.start(nil, "root", "start").exits(2, "write to /run")
+	must(t, unix.Mount(c.dir+"/mnt", c.dir+"/mnt", "", unix.MS_BIND|unix.MS_REC, ""))
+	c.start(nil, "root", "start").exits(2, "cannot keep a volume at /mnt")
 }
 
 func TestTheLauncherFillsRunAndEndsWithItsCommand(t *testing.T) {
@@ -158,6 +160,9 @@ func TestTheLauncherFillsRunAndEndsWithItsCommand(t *testing.T) {
 	})
 	must(t, launcher.Process.Signal(unix.SIGTERM))
 	launcher.exits(1, "interrupted")
+	c.command("rm -r /run/db", nil).exits(0, "")
+	c.command("test ! -e /run/db && touch -d yesterday "+rootfs.ConfigFile, nil).exits(0, "") // as in the Pod's next root
+	c.command("cat /run/db/marker", nil).exits(0, "run/db/marker")
 
 	c.start(nil, "root", "start", "--", "sh", "-c", "kill -9 $$").exits(137, "")
 	launcher = c.start(nil, "root", "start", "--", "sh", "-c", `trap "exit 7" TERM; sh -c 'true & echo $! >/run/orphan'; echo ready; while :; do sleep 0.01; done`)

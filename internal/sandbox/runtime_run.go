@@ -110,7 +110,7 @@ func (c runtimeCommand) run(script string) error {
 	return c.exec(script, dir, as, status)
 }
 
-// runInRoot is the end of run in a container of the root image. dir is the workdir.
+// runInRoot applies the image's settings to a command or to a call for files. dir is the workdir.
 func (c runtimeCommand) runInRoot(script, dir string, status statusfile.Status) error {
 	r, err := openRoot()
 	if err != nil {
@@ -162,7 +162,7 @@ func (c runtimeCommand) prepareWorkdir() (dir string, err error) {
 
 // exec replaces this process with a shell that has the keys. A relative c.chdir starts from dir.
 func (c runtimeCommand) exec(script, dir string, as account, status statusfile.Status) error {
-	variables, err := c.variables(status)
+	variables, err := c.variables(as, status)
 	if err != nil {
 		return err
 	}
@@ -218,12 +218,15 @@ func (c runtimeCommand) scratchDir(name string) (string, error) {
 }
 
 // variables returns what the command gets besides sandboxd's environment. Of equal keys, that of the last target wins.
-func (c runtimeCommand) variables(status statusfile.Status) (map[string]string, error) {
+func (c runtimeCommand) variables(as account, status statusfile.Status) (map[string]string, error) {
 	variables := map[string]string{}
 	home := os.Getenv("HOME")
 	isInVolume := strings.HasPrefix(home, c.volume+"/")
 	if isInVolume && !isInTargets(home, c.volume, status.Mounted) {
 		dir, err := c.scratchDir("home")
+		if err == nil && as.Uid != os.Getuid() {
+			err = os.Chown(dir, as.Uid, as.Gid)
+		}
 		if err != nil {
 			return nil, err
 		}

@@ -17,6 +17,7 @@ const (
 //soak:only roots
 func TestRootsRunHarborsTasks(t *testing.T) {
 	w := newRootWorld(t)
+	w.addNode(t)
 	pushHarborImages(t)
 	manifest, err := os.ReadFile("../../examples/root/pool.yaml")
 	must(t, err)

@@ -156,7 +156,8 @@ func (p Pod) DigestSource() string {
 }
 
 // ByPreference sorts the holders that serve a digest: the digest's own holder, and then those of tags, oldest first. The
-// agent mounts from the first that runs, and the controller keeps that one.
+// agent mounts from the first that runs, and the controller keeps that one. Only a tag's holder has a TagDigest, and
+// an empty one sorts first.
 func ByPreference(a, b Pod) int {
 	return cmp.Or(cmp.Compare(a.TagDigest, b.TagDigest), a.Created.Compare(b.Created), cmp.Compare(a.Name, b.Name))
 }

@@ -115,7 +115,7 @@ func expiredTag(h holding, restart func(args ...string)) {
 	h.grant(byTag)
 	hasExpired := func(p *corev1.Pod) bool { return p.UID == shared.UID && podinfo.ReadHolder(p).TagExpired }
 	h.waitForHolder(toolsByTag, hasExpired)
-	h.expectHolderCount(1)
+	h.waitForHolders(toolsByDigest, 0)
 
 	// The tag is resolved again. If it has not moved, the digest still keeps only one of the two holders.
 	h.grant(byTag, toolsByTag)

@@ -57,7 +57,7 @@ type reconciliation struct {
 	result ctrl.Result
 }
 
-// Reconcile gives a key one holder if it has tenants and none otherwise, and publishes the tenants' problems.
+// Reconcile gives a key's tenants a holder, deletes the key's idle holders in time, and publishes the tenants' problems.
 func (r *holderReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	c := &reconciliation{shared: r.shared, state: r.states.get(req.Name), now: r.Clock.Now(), key: holder.Key{Namespace: req.Namespace}, id: req.Name}
 	if err := c.load(ctx); err != nil {

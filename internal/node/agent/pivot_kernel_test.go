@@ -94,7 +94,7 @@ func (p rootPod) rootMount() mnt.Mount {
 
 func (p rootPod) mustBeInRootImage() {
 	p.t.Helper()
-	if err := p.Ctr.Mkdir("/lost", 0o755); !errors.Is(err, unix.EROFS) || pivot.MustLeave(p.mountTable()) {
+	if err := p.Ctr.Mkdir("/lost", 0o755); !errors.Is(err, unix.EROFS) || pivot.NeedsLeave(p.mountTable()) {
 		p.t.Fatalf("a write returns %v, and the mounts are %+v", err, p.mountTable())
 	}
 }
@@ -331,10 +331,10 @@ func TestTheHelperJoinsOnlyThePodsUserNamespaceAndLacksRightsOnTheNode(t *testin
 }
 
 // The test renames from another mount namespace, as a sidecar could. There, not even a mount point is busy.
+// It keeps a core busy, so it does not run in parallel.
 //
 //soak:also roots
 func TestATenantWhoRacesTheHelperReachesNothingAndMakesNothingWritable(t *testing.T) {
-	t.Parallel()
 	p := newRootPod(t)
 	must(t, os.Mkdir(inRoot(p.Pod, ""), 0o755)) // the helper covers it
 	outside := newVolume(t, p.N, "secret")

@@ -105,7 +105,7 @@ func canBeRoot(e journal.Entry) bool {
 	return e.Target == rootfs.Target && isOfImage && e.Identity.IsCopy()
 }
 
-// checkRoot is checkView for a container that takes m as its root. It moves the container there if necessary.
+// checkRoot moves a container into m unless it is there already. It returns why that has failed, or no code.
 func (r *reconciler) checkRoot(ctx context.Context, v mountcheck.View, m *mountState) (code grant.Code, message string) {
 	switch {
 	case !canBeRoot(m.entry):
@@ -132,7 +132,7 @@ func (r *reconciler) checkRoot(ctx context.Context, v mountcheck.View, m *mountS
 
 // enterRoot moves a container into the mount, from the root image or from a mount that this one has replaced.
 func (r *reconciler) enterRoot(ctx context.Context, v mountcheck.View) error {
-	if pivot.MustLeave(v.Mounts) {
+	if pivot.NeedsLeave(v.Mounts) {
 		if err := r.returnToRootImage(ctx, v); err != nil {
 			return err
 		}

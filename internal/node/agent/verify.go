@@ -134,7 +134,7 @@ func (r *reconciler) checkView(ctx context.Context, v mountcheck.View, m *mountS
 	return r.checkVisible(v, m)
 }
 
-// checkVisible is checkView for a mount that the container uses at its target.
+// checkVisible returns why a container does not see a mount at its target, or no code if it does.
 func (r *reconciler) checkVisible(v mountcheck.View, m *mountState) (code grant.Code, message string) {
 	if v.HasMount(m.target, *m.entry.Record) {
 		return "", ""

@@ -220,7 +220,7 @@ class Environment(BaseEnvironment):
                         (stdout if event.type == "stdout" else stderr).write(event.data)
             if _incarnation(await sandbox._session.read_pod(TIMEOUT)) != _incarnation(self._pod):
                 raise RuntimeError("its Pod was deleted or has restarted. Repeat the trial.")
-        return code
+            return code
 
     async def _as_root(self, script: str) -> str:
         stdout, stderr = io.BytesIO(), io.BytesIO()

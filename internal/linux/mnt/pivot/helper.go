@@ -195,8 +195,8 @@ func clearStaging() error {
 	return detach(rootfs.StagingDir)
 }
 
-// MustLeave reports whether the container with this mount table is in a root, or holds the remains of one.
-func MustLeave(table []mnt.Mount) bool {
+// NeedsLeave reports whether the container with this mount table is in a root, or holds the remains of one.
+func NeedsLeave(table []mnt.Mount) bool {
 	return slices.ContainsFunc(table, func(m mnt.Mount) bool { return m.Point == rootfs.OldRoot || m.Point == rootfs.StagingDir })
 }
 

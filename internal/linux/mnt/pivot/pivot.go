@@ -100,7 +100,7 @@ func pivotIntoStaging(volumes []string, gatewayFlags uintptr) error {
 	if err := unix.Chroot(rootfs.StagingDir); err != nil {
 		return os.NewSyscallError("chroot", err)
 	}
-	putOld, err := furnish(volumes, gatewayFlags)
+	putOld, err := mountVolumes(volumes, gatewayFlags)
 	defer putOld.Close() // it may be nil
 	if err := errors.Join(err, os.NewSyscallError("chroot", unix.Chroot("."))); err != nil {
 		return err
@@ -111,9 +111,9 @@ func pivotIntoStaging(volumes []string, gatewayFlags uintptr) error {
 	return os.NewSyscallError("pivot_root", unix.PivotRoot(rootfs.StagingDir, "."))
 }
 
-// furnish gives the new root all of the container's mounts, and opens its rootfs.OldRoot. It runs in the chroot, with its
+// mountVolumes gives the new root all of the container's mounts, and opens its rootfs.OldRoot. It runs in the chroot, with its
 // working directory outside: "/dev" is a path of the new root, and "./dev" one of the root image.
-func furnish(volumes []string, gatewayFlags uintptr) (putOld *os.File, err error) {
+func mountVolumes(volumes []string, gatewayFlags uintptr) (putOld *os.File, err error) {
 	for _, dir := range []string{rootfs.GatewayParent, grant.DefaultMountPath, rootfs.LauncherDir, procDir} {
 		if err := makeRealDirectory(dir); err != nil {
 			return nil, err
@@ -125,7 +125,7 @@ func furnish(volumes []string, gatewayFlags uintptr) (putOld *os.File, err error
 	}
 	volumes = append(slices.Clone(volumes), rootfs.LauncherDir)
 	for _, point := range volumes {
-		if err := takeAlong(point); err != nil {
+		if err := bindVolume(point); err != nil {
 			return nil, err
 		}
 	}
@@ -171,9 +171,9 @@ func makeRealDirectory(dir string) error {
 	return err
 }
 
-// takeAlong mounts a volume of the root image at the same path of the new root, with its submounts. As a container
+// bindVolume mounts a volume of the root image at the same path of the new root, with its submounts. As a container
 // runtime does, it follows symlinks such as /var/run, and creates a missing mount point.
-func takeAlong(point string) error {
+func bindVolume(point string) error {
 	volume, err := os.Stat("." + point)
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ const (
 	// but whose process the agent cannot find or enter.
 	unreachableRetryInterval = 50 * time.Millisecond
 	// reportTimeout is how long a mount waits for the API server to store its holder's digest.
-	reportTimeout = 2 * time.Second
+	reportTimeout = 10 * time.Second
 )
 
 // Pods reads the node's Pods from the watch cache, and annotates holders.
@@ -119,7 +119,8 @@ func (d *Holder) acquire(ctx context.Context, g Grant) (*anchor.Anchor, error) {
 }
 
 // reportDigest annotates the holder of a tag with its volume's digest. That precedes the mount's status, from which
-// grants learn the digest. A failure costs only a second holder, so it does not fail the mount.
+// grants learn the digest. After a failure the mount proceeds, and the digest needs its own holder until the next mount
+// by the tag.
 func (d *Holder) reportDigest(ctx context.Context, namespace string, h holder.Pod, digest string) {
 	namesDigest := h.Source == h.DigestSource()
 	if namesDigest || h.TagDigest == digest {

@@ -4,11 +4,12 @@ import difflib
 import json
 import os
 import re
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from k8s_agent_sandbox import SandboxClient
-from lab import CONNECTION, NAMESPACE, POOL, get, kubectl, output
+from k8s_agent_sandbox.exceptions import SandboxTemplateNotFoundError, SandboxWarmPoolNotFoundError
+from lab import CONNECTION, NAMESPACE, POOL, get, kubectl, output, until
 from node_mounts import Image, Root
 
 REGISTRY = os.environ["REGISTRY"]
@@ -89,7 +90,15 @@ def cold_pool(name, template):
 def own_sandbox(name, **options):
     """Provides a sandbox of the SDK's own client, whose container runs an image."""
     with cold_pool(f"own-{name}", own_template(name, **options)) as pool, SandboxClient(CONNECTION) as sandboxes:
-        yield sandboxes.create_sandbox(pool, NAMESPACE, 600)
+        claimed = []
+
+        def claim():
+            with suppress(SandboxTemplateNotFoundError, SandboxWarmPoolNotFoundError):  # the controller's cache lags
+                claimed.append(sandboxes.create_sandbox(pool, NAMESPACE, 600))
+            return claimed
+
+        until(claim)
+        yield claimed[0]
 
 
 def compare_with_own_container(sandbox, own, workdir="/"):
