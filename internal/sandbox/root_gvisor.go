@@ -80,7 +80,7 @@ func nest() (capabilities, error) {
 
 // joinNamespace is an entry point, and cannot be called. It joins the user namespace at namespaceFD, creates a mount
 // namespace, and executes argv[0] with the same arguments. After a failure, it exits with the errno.
-func joinNamespace()
+func joinNamespace() //nolint:unused // only the assembly refers to it
 
 // joinNamespaceAddress returns the address of its first instruction.
 func joinNamespaceAddress() uint64

@@ -101,7 +101,9 @@ func pivotIntoStaging(volumes []string, gatewayFlags uintptr) error {
 		return os.NewSyscallError("chroot", err)
 	}
 	putOld, err := mountVolumes(volumes, gatewayFlags)
-	defer putOld.Close() // it may be nil
+	if putOld != nil {
+		defer putOld.Close()
+	}
 	if err := errors.Join(err, os.NewSyscallError("chroot", unix.Chroot("."))); err != nil {
 		return err
 	}
