@@ -107,6 +107,20 @@ def test_a_promotion_moves_and_keeps_the_temporary_workspaces(sandboxes, ada):
     assert ada.workspaces() == set()
 
 
+def test_a_rewind_without_the_sdk_is_refused_or_cuts_a_busy_root_off(sandboxes, ada):
+    sandbox = create(sandboxes, ada, root_of())
+    good = sandbox.checkpoint("nothing yet")
+    start_daemon(sandbox, "sh -c 'while echo bad >mistake; do read -r line </proc/uptime; sleep 0.01; done'")
+    client = Client(policy="coding-agent", namespace=sandbox.namespace)
+    if IS_GVISOR:
+        client.rewind("tiny", good, user=ada.name)
+    else:
+        with pytest.raises(WorkspaceBusyError):
+            client.rewind("tiny", good, user=ada.name)
+    files = output(sandbox, "grep -q db.test /etc/hosts && ls", timeout=180).split()
+    assert files == (["VERSION"] if IS_GVISOR else ["VERSION", "mistake"])
+
+
 def start_move(threads, sandbox, checkpoint):
     """Returns once the rewind has deleted the claim."""
     start_daemon(sandbox)
