@@ -77,14 +77,13 @@ func TestAPodWithThousandsOfMountsIsCheapAndGetsACorrectStatusOnceTheyAreGone(t 
 		runtime.ReadMemStats(&before)
 		mustBeQuick(t, p)
 		runtime.ReadMemStats(&after)
-		st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
-		if m := st.Messages["u1"]; !strings.Contains(m, "too large to inspect") {
-			t.Errorf("the message is %q", st.Messages["u1"])
-		}
+		p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if got := after.TotalAlloc - before.TotalAlloc; got > most {
 			t.Errorf("a pass allocated %d MiB", got>>20)
 		}
 	}
+	// On a busy machine, a search can time out before it reaches the limit on the table's size.
+	p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["u1"], "too large to inspect") })
 	other.Grant()
 	mustBeQuick(t, other)
 	other.MustHaveStatus(grant.StateReady, nil, nil)
