@@ -104,7 +104,7 @@ func newBucketWorld(t *testing.T, c *cluster, api client.Client) *bucketWorld {
 	}
 	w.startProxy()
 	w.startAgentOnBucket()
-	w.startControllers(c, sharesNodes, "--store-socket="+w.socket)
+	w.startControllers(c, "--store-socket="+w.socket)
 	return w
 }
 

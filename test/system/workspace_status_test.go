@@ -68,7 +68,8 @@ func TestSavesAreReportedAndIdleWorkspacesCauseNoRequest(t *testing.T) {
 	idleWorkspaces(newWorkspaceWorld(t, c, api))
 }
 
-// sharesNodes is a flag for workspace controllers that share an API server, and would remove each other's annotations.
+// sharesNodes is a flag for workspace controllers that share an API server, and would remove each other's annotations. Only
+// the case with a bucket, which tests that protection, runs without it.
 const sharesNodes = "--max-node-protection=0"
 
 func newWorkspaceCluster(t *testing.T) (*cluster, client.Client) {
