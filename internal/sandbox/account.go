@@ -21,7 +21,7 @@ func podAccount() account {
 	return account{user.ExecUser{Uid: os.Getuid(), Gid: os.Getgid(), Home: "/"}}
 }
 
-// findAccount resolves USER or USER:GROUP with /etc/passwd and /etc/group, as a container runtime does. "" stands for
+// findAccount resolves USER or USER:GROUP with /etc/passwd and /etc/group, as a container runtime does. "" means
 // the Pod's user, and never fails.
 func findAccount(name string) (account, error) {
 	own := podAccount()

@@ -40,7 +40,7 @@ func runsInGVisor() bool {
 	return unix.Statfs(grant.DefaultMountPath, &volume) == nil && volume.Type == unix.V9FS_MAGIC
 }
 
-// capabilities is a set in which bit N stands for the capability N.
+// capabilities is a bit mask, in which bit N is set for the capability N.
 type capabilities uint64
 
 func boundingSet() (set capabilities) {

@@ -28,7 +28,7 @@ const (
 	pivotBackoff = 10 * time.Second
 )
 
-// rootState is what the agent remembers about a Pod's root. After a restart, it does without.
+// rootState is what the agent remembers about a Pod's root. It is not in the journal, so a restart resets it.
 type rootState struct {
 	// resizing is the root's previous mount while that is replaced by one with another size, or nil.
 	resizing *journal.Entry
@@ -90,7 +90,7 @@ func (r *reconciler) trackResize() {
 	}
 }
 
-// awaitsRootContainer reports whether m is a root that no container has taken yet, although one of the Pod's is to.
+// awaitsRootContainer reports whether m is meant to be a container's root, and has not been verified there yet.
 func (r *reconciler) awaitsRootContainer(m *mountState) bool {
 	return m.target == rootfs.Target && !m.entry.Verified && len(r.rootContainers()) > 0
 }
