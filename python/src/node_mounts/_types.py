@@ -77,6 +77,15 @@ class Checkpoint:
 
 
 @dataclass(frozen=True)
+class Process:
+    """A process of a sandbox."""
+
+    pid: int
+    command: str
+    """The start of its command line. Code in the sandbox chooses this text."""
+
+
+@dataclass(frozen=True)
 class Rewound:
     """The result of a rewind or a promotion."""
 
@@ -84,6 +93,8 @@ class Rewound:
     """The one that the rewind has added."""
     previous: Checkpoint
     """The state before the rewind, including what was not saved yet. A rewind to it undoes this one."""
+    stopped: tuple[Process, ...] = ()
+    """The processes that a sandbox's call with `stop_processes` has ended."""
 
 
 @dataclass(frozen=True)

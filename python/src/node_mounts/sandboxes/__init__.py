@@ -2,7 +2,7 @@
 
 _sync and _async subclass the SDK, and only pass the calls on. The rest is written once, as coroutines (see _api):
 _claims creates and finds sandboxes, _session has the claim and the mounts of one, and _runtime runs its commands.
-_root checks and rewinds a root filesystem, and _temporary deletes the workspaces that end with a sandbox.
+_rewind rewinds its workspaces, _root checks its root, and _temporary deletes the workspaces that end with it.
 """
 
 try:

@@ -111,8 +111,16 @@ class AsyncSandbox(SdkSandbox):
     async def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
         return await self._session.checkpoints(target, timeout)
 
-    async def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
-        return await self._claims.rewind(self._runtime, checkpoint, target, timeout)
+    async def rewind(
+        self,
+        checkpoint: Checkpoint | int,
+        *,
+        target: str | None = None,
+        stop_processes: bool = False,
+        timeout: float = 600,
+    ) -> Rewound:
+        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        return await rewind.to_checkpoint(checkpoint, target)
 
     @overload
     async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "AsyncSandbox": ...
@@ -127,8 +135,11 @@ class AsyncSandbox(SdkSandbox):
     ) -> Any:
         return await self._claims.fork(self, checkpoint, count, timeout)
 
-    async def promote(self, winner: "AsyncSandbox", *, target: str | None = None, timeout: float = 600) -> Rewound:
-        return await self._claims.promote(self._runtime, winner, target, timeout)
+    async def promote(
+        self, winner: "AsyncSandbox", *, target: str | None = None, stop_processes: bool = False, timeout: float = 600
+    ) -> Rewound:
+        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        return await rewind.to_fork(winner, target)
 
     async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
         await self._session.pin(checkpoint, target, timeout)

@@ -17,12 +17,13 @@ from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
 from .._api import BINDINGS, CLAIMS, unless_not_found
 from .._bindings import Binding
 from .._errors import ApiError, NodeMountsError, invalid_argument, mount_error
-from .._mounts import ROOT_TARGET, Mount, check_mounts, generated_names, with_object_names
+from .._mounts import Mount, check_mounts, generated_names, with_object_names
 from .._object_names import Names, object_name
 from .._operations import Operations
-from .._types import Checkpoint, Json, Rewound
+from .._types import Checkpoint, Json
 from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, user_digest
-from ._root import RootRewind, check_root
+from ._rewind import Rewind
+from ._root import check_root
 from ._runtime import Runtime
 from ._sdk import result_of
 from ._session import Session, bindings_of, has_ended
@@ -252,36 +253,8 @@ class Claims:
         except NodeMountsError as error:
             logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
 
-    async def rewind(
-        self, runtime: Runtime, checkpoint: Checkpoint | int, target: str | None, timeout: float
-    ) -> Rewound:
-        session = runtime.session
-        await session.load(timeout)  # it fails once the sandbox has ended, when another one may have the workspace
-        target = session.target_of(target, checkpoint)
-        if target != ROOT_TARGET:
-            return await self._call(timeout).history.rewind(session.workspace_at(target), checkpoint, session.user)
-        async with self._changing_root(runtime, timeout) as root:
-            return await root.rewind(checkpoint)
-
-    async def promote(self, runtime: Runtime, winner: Any, target: str | None, timeout: float) -> Rewound:
-        if not hasattr(winner, "_session"):
-            raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
-        deadline = time.monotonic() + timeout
-        session = runtime.session
-        await session.load(timeout)
-        target = session.target_of(target)
-        workspace = session.workspace_at(target)
-        fork = await winner._session.checkpoint(None, target, timeout)
-        if target != ROOT_TARGET:
-            return await self._call(deadline - time.monotonic()).history.promote(workspace, fork, session.user)
-        async with self._changing_root(runtime, deadline - time.monotonic()) as root:
-            return await root.promote(fork)
-
-    @asynccontextmanager
-    async def _changing_root(self, runtime: Runtime, timeout: float) -> AsyncIterator[RootRewind]:
-        """Makes equal calls wait. While the sandbox has no claim, they would create a second one."""
-        async with self._one_at_a_time(runtime.session.labels.get(REQUEST_LABEL, runtime.session.claim.name)):
-            yield RootRewind(runtime, self._call, timeout)
+    def rewind(self, runtime: Runtime, stop_processes: bool, timeout: float) -> Rewind:
+        return Rewind(runtime, self._call, stop_processes, timeout)
 
     async def fork(self, sandbox: Any, checkpoint: Checkpoint | int | None, count: int | None, timeout: float) -> Any:
         """Requests all claims, and then all mounts, before it waits, so that the forks start concurrently."""

@@ -6,8 +6,7 @@ import shlex
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import grpc
@@ -82,21 +81,10 @@ class Runtime:
         self._token: str | None = None
         self._pod_uid: str | None = None  # whose token the connector has
         self._is_connected = False  # whether that Pod is assumed to be there
-        self._is_rewinding = False
 
     @property
     def is_terminated(self) -> bool:
         return not self._sandbox.is_active
-
-    @contextmanager
-    def rewinding(self) -> Iterator[None]:
-        """Makes commands wait while the root is rewound, which may change the claim and the Pod."""
-        self._is_rewinding = True
-        try:
-            yield
-        finally:
-            self._is_connected = False
-            self._is_rewinding = False
 
     async def run(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
@@ -163,8 +151,6 @@ class Runtime:
     async def _try(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
     ) -> ExecutionResult:
-        if self._is_rewinding:
-            raise _NotStartedError("the root is being rewound", "InProgress")
         if not self._is_connected:
             await self._connect(timeout)
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
@@ -206,10 +192,6 @@ class Runtime:
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
-        if self._is_rewinding:  # it may have no claim, or not all of its mounts
-            if time.monotonic() < deadline:
-                return
-            raise timeout_error(cause.reason, str(cause)) from cause
         bindings = await self.session.load(deadline - time.monotonic())
         self.session.check_required()
         for binding in bindings:

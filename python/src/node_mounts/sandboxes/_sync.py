@@ -119,12 +119,21 @@ class Sandbox(SdkSandbox):
         """Lists the checkpoints that a workspace keeps, oldest first."""
         return run_blocking(self._session.checkpoints(target, timeout))
 
-    def rewind(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 600) -> Rewound:
-        """Gives a workspace the content of a checkpoint. No process may be using it: see `Client.rewind`.
+    def rewind(
+        self,
+        checkpoint: Checkpoint | int,
+        *,
+        target: str | None = None,
+        stop_processes: bool = False,
+        timeout: float = 600,
+    ) -> Rewound:
+        """Gives a workspace the content of a checkpoint. See `Client.rewind`.
 
-        A root is the exception. Its processes end, and this sandbox continues in another Pod of its pool.
+        If processes use the workspace, it raises WorkspaceBusyError. With `stop_processes`, it ends them instead, and
+        lists them in the result's `stopped`.
         """
-        return run_blocking(self._claims.rewind(self._runtime, checkpoint, target, timeout))
+        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        return run_blocking(rewind.to_checkpoint(checkpoint, target))
 
     @overload
     def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "Sandbox": ...
@@ -144,12 +153,15 @@ class Sandbox(SdkSandbox):
         """
         return run_blocking(self._claims.fork(self, checkpoint, count, timeout))
 
-    def promote(self, winner: "Sandbox", *, target: str | None = None, timeout: float = 600) -> Rewound:
+    def promote(
+        self, winner: "Sandbox", *, target: str | None = None, stop_processes: bool = False, timeout: float = 600
+    ) -> Rewound:
         """Replaces the files of one workspace with those of its fork in `winner`, which it saves first.
 
         Nothing is merged, and `winner` keeps running. A promotion treats processes, and is undone, as a `rewind`.
         """
-        return run_blocking(self._claims.promote(self._runtime, winner, target, timeout))
+        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        return run_blocking(rewind.to_fork(winner, target))
 
     def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
         """Keeps a checkpoint until `unpin`. See `Client.pin`."""
