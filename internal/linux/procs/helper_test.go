@@ -81,6 +81,10 @@ func step(script []string) (int, error) {
 	case "open":
 		_, err := unix.Open(arg(1), unix.O_RDONLY, 0)
 		return 2, err
+	case "send": // to a socket that nobody reads
+		file, openErr := unix.Open(arg(1), unix.O_RDONLY, 0)
+		pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+		return 2, errors.Join(openErr, err, unix.Sendmsg(pair[0], []byte{0}, unix.UnixRights(file), nil, 0), unix.Close(file))
 	case "cd":
 		return 2, unix.Chdir(arg(1))
 	case "chroot":

@@ -2,6 +2,7 @@ package procs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -41,7 +42,7 @@ func (u Use) String() string {
 // container.
 //
 // The call may block on storage, so apply a timeout. It stops when ctx is done. Errors:
-// ErrIncomplete with a partial result.
+// ErrIncomplete with a partial result, also if a descriptor waits in a socket.
 func (f *Finder) FindUses(ctx context.Context, ps []Process, devs map[mnt.Dev]bool, attached map[int]bool) ([]Use, error) {
 	nodeMountIDs := sync.OnceValue(f.nodeMountIDs) // read only if there is a candidate
 	isDetached := func(dev mnt.Dev, mount int) bool { return devs[dev] && !attached[mount] && !nodeMountIDs()[mount] }
@@ -81,10 +82,13 @@ func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev m
 			return uses, err
 		}
 		var stx unix.Statx_t
-		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID, &stx)
+		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID|unix.STATX_TYPE, &stx)
 		if err != nil {
 			readErrs.add(p.PID, err)
 			continue
+		}
+		if stx.Mode&unix.S_IFMT == unix.S_IFSOCK && d.queuesDescriptors(link) {
+			readErrs.add(d.namespacePID(p.PID), errQueuedDescriptor)
 		}
 		dev := mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
 		alreadyFound := slices.ContainsFunc(uses, func(u Use) bool { return u.Dev == dev })
@@ -98,6 +102,17 @@ func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev m
 		}
 	}
 	return uses, nil
+}
+
+// errQueuedDescriptor makes a search incomplete, because the kernel does not reveal which file that is. Nor does it
+// return EBUSY for it, if the file was opened in a container that has exited since, or through a mount that was detached.
+var errQueuedDescriptor = errors.New("one of its sockets contains a file descriptor that it has not received")
+
+// queuesDescriptors reports whether descriptors that were sent with SCM_RIGHTS wait in a socket; see unix(7).
+func (d procDir) queuesDescriptors(socket reference) bool {
+	info, _ := os.ReadFile(d.path("fdinfo/" + filepath.Base(socket.path))) // it may have been closed
+	_, count, isUnixSocket := strings.Cut(string(info), "\nscm_fds: ")
+	return isUnixSocket && !strings.HasPrefix(count, "0\n")
 }
 
 // reference is a link in /proc/PID to a file or directory that the process uses.

@@ -97,6 +97,15 @@ func TestAFilePassedFromAnotherNamespaceIsFound(t *testing.T) {
 	}
 }
 
+func TestADescriptorThatWaitsInASocketMakesTheSearchIncomplete(t *testing.T) {
+	dir := t.TempDir()
+	p := namespaced(t, twice(dir, "send", dir+"/ours/f", "detach", dir+"/ours")...)
+	_, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	if !errors.Is(err, ErrIncomplete) || !strings.Contains(err.Error(), "socket") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestAnExitedProcessYieldsNoUseAndNoError(t *testing.T) {
 	dir := t.TempDir()
 	gone := start(t, nil)
