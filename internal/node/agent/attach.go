@@ -137,7 +137,7 @@ func (r *reconciler) moveIntoTree(ctx context.Context, m *mountState, res jobRes
 
 // undoAttach removes what a failed attach has left. If that fails too, the next reconcile revokes it.
 func (r *reconciler) undoAttach(ctx context.Context, m *mountState) {
-	if err := r.state.tree.UnmountTarget(ctx, m.target); err != nil {
+	if err := r.unmount(ctx, m.target, false); err != nil {
 		r.log.Error("undoing a failed grant", "target", m.target, "error", err)
 		return
 	}

@@ -99,6 +99,14 @@ func (p rootPod) mustBeInRootImage() {
 	}
 }
 
+// mustHideRootInGateway checks that `rm -rf /mnt/*` would not reach the whole root.
+func (p rootPod) mustHideRootInGateway() {
+	p.t.Helper()
+	if names, err := p.Ctr.ReadDir(rootfs.Path); err != nil || len(names) > 0 {
+		p.t.Errorf("%s lists %v, %v", rootfs.Path, names, err)
+	}
+}
+
 // withNamespaces runs call with those of one of the Pod's processes.
 func (p rootPod) withNamespaces(pid int, call func(pivot.Container) error) error {
 	all, err := p.N.Processes.List(p.UID)
@@ -181,6 +189,7 @@ func TestARootIsRewoundOnlyWhileNoProcessUsesIt(t *testing.T) {
 	}
 	mustRewind(p.Pod, target)
 	p.mustContain("/file", "target")
+	p.mustHideRootInGateway()
 }
 
 func TestAMountThatCannotBecomeTheRootIsNotReady(t *testing.T) {
@@ -222,18 +231,57 @@ func TestASidecarDoesNotMakeARootReady(t *testing.T) {
 	p.mustContain("/etc/passwd", "etc/passwd")
 }
 
+// refusingTable fails to attach any mount.
+type refusingTable struct{ mnt.Table }
+
+func (refusingTable) Attach(mnt.Detached, *beneath.Dir) (mnt.Record, error) {
+	return mnt.Record{}, unix.ENOMEM
+}
+
 func TestProcessesKeepTheirVolumesWhileARootIsResized(t *testing.T) {
 	t.Parallel()
 	p := newRootPod(t)
 	root := workspaceOf(p.N, holdSystem(t, p.Pod))
 	mustMount(p.Pod, root)
 	must(t, p.Ctr.Chdir(filepath.Dir(settingsPath)))
-	root.Size *= 2
-	mustMount(p.Pod, root)
-	p.mustContain("settings/file", "file")
+	restartBetweenMounts := func() {
+		p.N.AgentTable = refusingTable{p.N.Table}
+		p.N.Restart()
+		p.Grant(root)
+		p.AwaitStatus(func(st *grant.Status) bool { return st.Failed[rootfs.Target] != "" })
+		p.N.AgentTable = p.N.Table
+		p.N.Restart()
+		p.AwaitStatus(isReady)
+	}
+	for _, interrupt := range []func(){func() {}, restartBetweenMounts} {
+		root.Size *= 2
+		interrupt()
+		mustMount(p.Pod, root)
+		p.mustHideRootInGateway()
+		p.mustContain("settings/file", "file")
+	}
 	must(t, p.Ctr.Chdir(rootfs.LauncherDir))
 	suspend(p.Pod)
 	p.mustBeInRootImage()
+}
+
+func TestNoWriteToAVolumeLandsInARootThatWasMountedAgain(t *testing.T) {
+	t.Parallel()
+	p := newRootPod(t)
+	root := rootOf(p.N.PutImage("{}"))
+	first := p.NewHolder("first", root).Start(newVolume(t, p.N, "etc/passwd"))
+	mustMount(p.Pod, root)
+	must(t, p.Ctr.Chdir(filepath.Dir(settingsPath)))
+	first.Kill()
+	p.AwaitEnqueuedStatus(fails(rootfs.Target, grant.CodeMountDead))
+	p.NewHolder("next", root).Start(newVolume(t, p.N, "etc/passwd"))
+	p.AwaitStatus(fails(rootfs.Target, grant.CodeHeld))
+	wants(t, "writing from the old working directory", p.Ctr.WriteFile("settings/misplaced", nil, 0o644), unix.EROFS)
+	must(t, p.Ctr.Chdir(rootfs.LauncherDir))
+	p.AwaitStatus(isReady)
+	must(t, p.Ctr.WriteFile("/file", nil, 0o644))
+	p.mustContain(settingsPath+"/file", "file")
+	p.mustHideRootInGateway()
 }
 
 func TestLeavingARootDoesNotHideTheUseOfAnotherGrant(t *testing.T) {

@@ -129,12 +129,12 @@ func (r *reconciler) unmountRecorded(ctx context.Context, revoked []*revocation)
 		r.tryWriteJournal()
 	}
 	saveIntent()
-	r.unmountAll(ctx, revoked, r.state.tree.UnmountTarget)
+	r.unmountAll(ctx, revoked, false)
 	busy := slices.DeleteFunc(slices.Clone(revoked), func(rev *revocation) bool { return !errors.Is(rev.err, mnt.ErrBusy) })
 	if len(busy) > 0 {
 		r.markBusy(busy)
 		saveIntent()
-		r.unmountAll(ctx, busy, r.state.tree.UnmountTargetLazily)
+		r.unmountAll(ctx, busy, true)
 	}
 	held.mounts = others
 }
@@ -167,16 +167,26 @@ func mayBeSameMount(a, b mnt.Record) bool {
 	return sameDirectory && a.Flags == b.Flags && !idsConflict
 }
 
-// unmountAll calls unmount for all targets in parallel, and sets each revocation's err.
-func (r *reconciler) unmountAll(ctx context.Context, revoked []*revocation, unmount func(ctx context.Context, target string) error) {
+// unmountAll unmounts all targets in parallel, and sets each revocation's err.
+func (r *reconciler) unmountAll(ctx context.Context, revoked []*revocation, lazily bool) {
 	var unmounts sync.WaitGroup
 	for _, rev := range revoked {
 		target := rev.mount.target
 		unmounts.Go(func() {
-			rev.err = panics.CatchAndLog(r.log, func() error { return unmount(ctx, target) }, "target", target)
+			rev.err = panics.CatchAndLog(r.log, func() error { return r.unmount(ctx, target, lazily) }, "target", target)
 		})
 	}
 	unmounts.Wait()
+}
+
+func (r *reconciler) unmount(ctx context.Context, target string, lazily bool) error {
+	switch {
+	case target == rootfs.Target && r.state.root.resizing != nil: // its containers keep their cover on rootfs.Path
+		return r.state.tree.VacateTarget(ctx, target, lazily)
+	case lazily:
+		return r.state.tree.UnmountTargetLazily(ctx, target)
+	}
+	return r.state.tree.UnmountTarget(ctx, target)
 }
 
 // markBusy records that the unmounts failed with EBUSY. Two causes need no process of the Pod: a

@@ -69,14 +69,8 @@ func (r *reconciler) rootID() string {
 // trackResize updates rootState.resizing. The next mount shows the same filesystem, so containers stay in it. A pivot would
 // leave the working directories of their processes in a root without its volumes.
 func (r *reconciler) trackResize() {
-	current := r.state.root.resizing
+	current := r.resizableRoot()
 	r.state.root.resizing = nil
-	if m := r.attachedRoot(); m != nil {
-		if m.isDead() {
-			return
-		}
-		current = new(m.entry)
-	}
 	getsMounts := r.pod.Grant != nil && !r.pod.Terminating && !r.pod.Finished
 	if current == nil || !getsMounts || len(r.rootContainers()) == 0 {
 		return
@@ -88,6 +82,25 @@ func (r *reconciler) trackResize() {
 			r.state.root.resizing = current
 		}
 	}
+}
+
+// resizableRoot returns the working mount that the containers may be in, or nil.
+func (r *reconciler) resizableRoot() *journal.Entry {
+	if m := r.attachedRoot(); m != nil {
+		if m.isDead() {
+			return nil
+		}
+		return new(m.entry)
+	}
+	// If the previous agent has stopped between the two mounts of a resize, its journal lists the first one as held.
+	if isFirstReconcile := r.state.lastReconcile == 0; isFirstReconcile {
+		for _, h := range accessible(r.state.held.mounts) {
+			if canBeRoot(h.Entry) && h.Entry.Record != nil {
+				return &h.Entry
+			}
+		}
+	}
+	return r.state.root.resizing
 }
 
 // awaitsRootContainer reports whether m is meant to be a container's root, and has not been verified there yet.

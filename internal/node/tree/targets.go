@@ -116,6 +116,18 @@ func (t *Tree) UnmountTargetLazily(ctx context.Context, target string) error {
 	return t.removeTarget(ctx, target, func(tree *beneath.Dir) error { return t.node.Table.Unmount(tree, target, true) })
 }
 
+// VacateTarget is like UnmountTarget, or if lazily like UnmountTargetLazily, but keeps the mount point. What a container
+// has mounted on top of target therefore stays, and covers the next mount too.
+func (t *Tree) VacateTarget(ctx context.Context, target string, lazily bool) error {
+	err := t.do(ctx, unmountTimeout, func(tree *beneath.Dir) error {
+		return mnt.RetryWhileBusy(ctx, func() error { return t.node.Table.Unmount(tree, target, lazily) })
+	}, t.unmountKey(target))
+	if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
+		return fmt.Errorf("unmounting %s: %w", target, err)
+	}
+	return nil
+}
+
 // removeTarget calls unmount with the tree's root, and then removes the mount point target.
 func (t *Tree) removeTarget(ctx context.Context, target string, unmount func(tree *beneath.Dir) error) error {
 	err := t.do(ctx, unmountTimeout, func(tree *beneath.Dir) error {
