@@ -119,7 +119,8 @@ func progressReasons() []ReasonInfo {
 		{ReasonExpiring, MountPending, nil, "The Workspace is being deleted, because its idleTTLSeconds have passed. Its files are retained.", "Mount it with a base or a size, which keeps it or brings it back."},
 		{ReasonStoreUnavailable, MountPending, nil, "The workspace controller cannot read or write the store, so the workspace's status may be outdated.", "Follow the message, or check the shared volume or the store's bucket with `node-mounts verify`."},
 		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
-		coded(ReasonPodNotReady, grant.CodeNotReady),
+		coded(ReasonPodNotReady, grant.CodeNotReady).
+			with("The Pod does not run, or its node cannot mount into it yet. The message names the cause.", "Remove that cause, or wait if it is temporary; `kubectl describe pod` shows the Pod's events."),
 	}
 }
 

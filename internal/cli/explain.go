@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,7 +22,7 @@ func newExplain() *cobra.Command {
 	return &cobra.Command{
 		Use:   "explain [CODE|REASON...]",
 		Short: "Explain a failure code or a reason, and how to fix it (needs no cluster)",
-		Long: `explain describes a code from a Pod's status, or a reason from a MountBinding or a MountSnapshot,
+		Long: `explain describes a code from a Pod's status, or a reason from an object or a Python exception,
 and what to do about it. Both are case-insensitive, and the prefix ` + codePrefix + ` is
 optional. Without arguments it lists all of them.`,
 		Example: `  node-mounts explain mount_failed
@@ -75,5 +76,5 @@ func explanations() (all []v1alpha1.ReasonInfo) {
 	for _, c := range grant.Codes() {
 		all = append(all, v1alpha1.ReasonInfo{Reason: string(c.Code), Meaning: c.Meaning, Remedy: c.Remedy})
 	}
-	return append(all, v1alpha1.Reasons()...)
+	return slices.Concat(all, v1alpha1.Reasons(), PythonReasons())
 }

@@ -4,6 +4,7 @@ import json
 import pickle
 import re
 import secrets
+import subprocess
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -11,11 +12,11 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 from agent import Agent, read_head, workspace_directory
-from cluster import GUIDE, NAMESPACE, Cluster, adas, until
+from cluster import required, GUIDE, NAMESPACE, Cluster, adas, until
 from kubernetes import config
 from repository import URL, Repository
 from test_client import APP, BROKEN, HOME, KEYS, NOTES, WORK
@@ -41,7 +42,7 @@ from node_mounts import (
 from node_mounts._api import BINDINGS
 from node_mounts._bindings import Binding
 from node_mounts._errors import mount_error
-from node_mounts._reasons import STATES
+from node_mounts._reasons import STATES, Reason
 
 
 @dataclass
@@ -398,8 +399,13 @@ def test_the_guide_lists_exactly_the_failures_that_are_tested() -> None:
 
 
 def test_every_reason_has_a_remedy_and_an_unknown_one_asks_for_an_upgrade() -> None:
-    failures = [reason for reason, state in STATES.items() if state == "Failed"]
+    failures: list[Any] = [reason for reason, state in STATES.items() if state == "Failed"]
     assert [reason for reason in [*failures, "New"] if "Upgrade" in mount_error(reason, "").remedy] == ["New"]
+
+
+def test_the_cli_explains_every_reason() -> None:
+    """mypy checks that the package raises no other."""
+    subprocess.run([required("NODE_MOUNTS_CLI"), "explain", *get_args(Reason)], check=True)
 
 
 TERMINATED = SimpleNamespace(claim_name=None, namespace=NAMESPACE)

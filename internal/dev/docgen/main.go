@@ -13,8 +13,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-
-	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
 func main() {
@@ -39,7 +37,7 @@ func run(dir string, check bool) error {
 	if err != nil {
 		return err
 	}
-	python := []page{pythonReasons(v1alpha1.Reasons())}
+	python := []page{pythonReasons(allReasons())}
 	if check {
 		written, err := prosePages()
 		if err != nil {

@@ -28,7 +28,7 @@ const marker = "<!-- Written by `make docs`"
 func pages() []page {
 	return []page{
 		{"kinds.md", kindsPage(grant.Kinds())},
-		{"reasons.md", reasonsPage(v1alpha1.Reasons())},
+		{"reasons.md", reasonsPage(v1alpha1.Reasons()) + pythonReasonsSection()},
 		{"codes.md", codesPage(grant.Codes())},
 		{"agent-flags.md", programPage("Flags of the agent", "internal/node/agentcmd/command.go", agentcmd.Command())},
 		{"supervisor-flags.md", programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", supervisorcmd.Command())},
@@ -76,7 +76,7 @@ func kindsPage(kinds []grant.KindInfo) string {
 func reasonsPage(reasons []v1alpha1.ReasonInfo) string {
 	var b strings.Builder
 	b.WriteString("# Reasons\n\n")
-	fmt.Fprintf(&b, generated, "api/v1alpha1/reason.go")
+	fmt.Fprintf(&b, generated, "api/v1alpha1/reason.go or internal/cli/explain_python.go")
 	b.WriteString("A reason explains the `Ready` condition of a `MountBinding`, `MountSnapshot` or `Workspace`, and each mount's state in\n" +
 		"`status.mounts`. Programs read these fields, not the message. A failed mount is retried; a failed snapshot is not.\n" +
 		"Reasons are stable, but new ones may be added. The Pod's annotations and the audit log have [codes](codes.md) instead.\n\n")
@@ -87,6 +87,16 @@ func reasonsPage(reasons []v1alpha1.ReasonInfo) string {
 			codes = append(codes, code(string(c)))
 		}
 		row(&b, code(r.Reason), string(r.State), r.Meaning, cmp.Or(r.Remedy, "—"), cmp.Or(strings.Join(codes, ", "), "—"))
+	}
+	return b.String()
+}
+
+func pythonReasonsSection() string {
+	var b strings.Builder
+	b.WriteString("\n## Python\n\nThe Python package's exceptions and warnings have the reasons above, or one of these.\n\n")
+	table(&b, "Reason", "What happened", "What to do")
+	for _, r := range cli.PythonReasons() {
+		row(&b, code(r.Reason), r.Meaning, r.Remedy)
 	}
 	return b.String()
 }

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from ._errors import ApiError, api_error, mount_error
+from ._reasons import REMEDIES
 from ._types import Json
 
 T = TypeVar("T")
@@ -94,6 +95,8 @@ def response_error(status: int | None, body: str | bytes | None) -> ApiError:
         reason, message, details = "BadRequest", text.strip(), {}
     if status == 404 and "name" not in details:
         return api_error("NotInstalled", "the cluster lacks a CustomResourceDefinition that this call needs")
+    if reason not in REMEDIES:  # a rare one, such as RequestEntityTooLarge
+        reason = "BadRequest"
     is_transient = not status or status == 429 or status >= 500
     error = api_error("Unavailable" if is_transient else reason, message)
     error.causes = details.get("causes", ())

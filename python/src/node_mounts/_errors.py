@@ -2,16 +2,16 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from . import _reasons
+from ._reasons import REMEDIES, Reason
 
 
 class NodeMountsError(Exception):
     """The base of this package's exceptions. Programs act on the class or `reason`; the texts are for people."""
 
-    def __init__(self, reason: str, message: str, remedy: str, target: str | None = None) -> None:
+    def __init__(self, reason: Reason, message: str, remedy: str, target: str | None = None) -> None:
         message = plain_text(message)
         super().__init__(reason, message, remedy)
-        self.reason = reason
+        self.reason: str = reason  # a newer controller can report one that this package does not know
         self.message = message
         self.remedy = remedy
         self.target = target  # of the mount that the error is about, if any
@@ -114,8 +114,8 @@ _CLASSES = {
     "Held": HeldError,
 }
 
-# The generated remedies are for the CLI and kubectl.
-_REMEDIES = _reasons.REMEDIES | {
+# These replace the generated remedies that are written for the CLI and kubectl.
+_REMEDIES = REMEDIES | {
     "PolicyDenied": "Check Client(policy=...) and user=, and mount what that MountPolicy allows.",
     "TargetTaken": "Choose another target, or first call unmount() for the mount that has this one.",
     "SecretRefused": "Check the Secret's name and keys, and give it the label mounts.datalayer.io/mountable=true.",
@@ -123,7 +123,6 @@ _REMEDIES = _reasons.REMEDIES | {
     " ended.",
     "SnapshotRefused": "Call snapshot() again, and mount the result.",
     "SnapshotFailed": "Remove the cause, and call snapshot() again. The workspace is unaffected.",
-    "CopyNotFound": "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first.",
     "ExportFailed": "Remove the cause in the message, and repeat the call.",
     "FileNotFound": "Pass a path that listdir() shows, relative to the mount and without a symlink in it.",
     "MountFailed": "Correct the source, and repeat the call. The node keeps retrying meanwhile.",
@@ -154,36 +153,11 @@ _REMEDIES = _reasons.REMEDIES | {
     "CheckpointNotFound": "Pass one that checkpoints() lists. To keep a checkpoint, pin() it. To keep more, raise"
     " keep_last=, or history_budget= if workspace() shows dropped_checkpoints.",
     "CheckpointPinned": "End the forks that the message names with terminate() or delete_workspace(), or call unpin().",
-    "CheckpointsDropped": "Raise history_budget=, or pin() the checkpoints that you need.",
     "WorkspaceRequired": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
     " image= or snapshot=. For a root, pass Root(image=..., temporary=True).",
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
     " unmount(), and mount it again.",
-    "NotMounted": "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount().",
-    "WorkdirUnusable": "Check that the image has /bin/sh, and that a pool for roots gets a Root among its mounts. If a"
-    " command has broken a root, rewind it. Otherwise call terminate() and create_sandbox(), which keeps the"
-    " workspaces, except for temporary ones.",
-    "RootUnusable": "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind().",
-    "TokenRefused": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the private key with whose public key the pool's"
-    " Pods have started.",
-    "RuntimeUnsupported": "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd.",
-    "RuntimeUnreachable": "Check that the Pod runs, and that a NetworkPolicy lets this client reach its ports 8080 and"
-    " 9090. kubectl port-forward, the default outside a cluster, cannot reach a gVisor Pod.",
-    "ConcurrentChange": "Do not change one thing from two places at once. Repeat the call if you still need it.",
-}
-
-_API_REMEDIES = {
-    "NameTaken": "Pass another name=, or call delete_snapshot() first.",
-    "Forbidden": "Check the namespace and Client(policy=...). You need the role node-mounts-service and the verb"
-    " delegate on that policy, from a ClusterRoleBinding. Or omit user=, with node-mounts-user, the verb use, and get"
-    " and exec on your Pod.",
-    "NoConfiguration": "Set KUBECONFIG, run in a Pod with a service account, or pass Client(api_client=...).",
-    "NotFound": 'Check the name and the namespace: pass Client(namespace=...), or "NAMESPACE/NAME".',
-    "NotInstalled": "Check that this is the right cluster. It needs Node Mounts with controller.enabled, and"
-    " agent-sandbox for claims.",
-    "Unauthorized": "Log in to the cluster again, and create a new Client.",
-    "Unavailable": "Check the connection to the API server, and repeat the call.",
 }
 
 _ARGUMENT_REMEDIES = {
@@ -196,17 +170,17 @@ _ARGUMENT_REMEDIES = {
 }
 
 
-def mount_error(reason: str, message: str, target: str | None = None) -> MountError:
+def mount_error(reason: Reason, message: str, target: str | None = None) -> MountError:
     remedy = _REMEDIES.get(reason, "Upgrade this package, which does not know the reason.")
     return _CLASSES.get(reason, MountError)(reason, message, remedy, target)
 
 
-def timeout_error(reason: str, message: str, target: str | None = None) -> WaitTimeoutError:
+def timeout_error(reason: Reason, message: str, target: str | None = None) -> WaitTimeoutError:
     return WaitTimeoutError(reason, f"timed out: {message}", _REMEDIES.get(reason, _REMEDIES["InProgress"]), target)
 
 
-def api_error(reason: str, message: str, remedy: str | None = None) -> ApiError:
-    return ApiError(reason, message, remedy or _API_REMEDIES.get(reason, "Remove the cause, and repeat the call."))
+def api_error(reason: Reason, message: str, remedy: str | None = None) -> ApiError:
+    return ApiError(reason, message, remedy or _REMEDIES[reason])
 
 
 def invalid_argument(

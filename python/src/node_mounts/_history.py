@@ -105,7 +105,7 @@ class History:
             error.add_note(outcome)
             raise error
         if reason == "RequestCanceled":
-            raise WaitTimeoutError(reason, error.message, f"{outcome} Repeat the call.") from error
+            raise WaitTimeoutError("RequestCanceled", error.message, f"{outcome} Repeat the call.") from error
         if reason is None:
             error.remedy = outcome
             raise error

@@ -30,6 +30,7 @@ from ._export import Export
 from ._history import History
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._object_names import qualified
+from ._reasons import Reason
 from ._retained import Retained
 from ._scope import (
     OWNER_LABEL,
@@ -492,7 +493,7 @@ def _ref_key(mount: Git) -> str:
     return f"{mount.url} {mount.ref}"
 
 
-def _details(status: Json) -> tuple[str, str, str]:
+def _details(status: Json) -> tuple[Reason, str, str]:
     return status["reason"], status.get("message", status["state"].lower()), status["target"]
 
 

@@ -12,7 +12,7 @@ from traitlets.config.loader import LazyConfigValue
 
 from ._api import Api
 from ._async_transport import AsyncTransport
-from ._errors import ApiError, api_error, invalid_argument
+from ._errors import ApiError, invalid_argument
 
 
 def configured_volume_mounts(config: Any) -> list[Any]:
@@ -53,4 +53,5 @@ async def check_admission(spawner: Any, pod: Any) -> None:
     except ApiError as error:
         # KubeSpawner handles the other errors when it creates the Pod: it replaces an old one, for example.
         if "ValidatingAdmissionPolicy" in error.message:
-            raise api_error(error.reason, error.message, "Ask the hub's admin to correct this profile.") from None
+            error.remedy = "Ask the hub's admin to correct this profile."
+            raise error from None

@@ -18,6 +18,7 @@ from pydantic import SecretStr
 from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import NodeMountsError, WorkspaceWarning, api_error, invalid_argument, mount_error, timeout_error
 from .._mounts import ROOT_TARGET
+from .._reasons import Reason
 from .._types import Json
 from .._workspaces import warn_of_problems
 from ._paths import FILES_ENDPOINT, FilesCall
@@ -45,7 +46,7 @@ def command_flags(cwd: str | None, run_as: str | int | None) -> list[str]:
     return [f"--chdir={cwd or ''}"] + ([] if run_as is None else [f"--run-as={run_as}"])
 
 
-def launcher_error(reason: str, stderr: str, target: str | None = None) -> NodeMountsError:
+def launcher_error(reason: Reason, stderr: str, target: str | None = None) -> NodeMountsError:
     message, hint = _split_error(stderr)
     error = mount_error(reason, message, target)
     error.remedy = hint or error.remedy
@@ -61,7 +62,7 @@ def _split_error(stderr: str) -> tuple[str, str]:
 class _NotStartedError(Exception):
     """The command is known not to have run, so it can be sent again. `reason` applies if that never succeeds."""
 
-    def __init__(self, message: str, reason: str = "RuntimeUnreachable") -> None:
+    def __init__(self, message: str, reason: Reason = "RuntimeUnreachable") -> None:
         super().__init__(message)
         self.reason = reason
 

@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"slices"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+)
+
+// PythonReasons describes the reasons that the Python package raises in addition to v1alpha1.Reasons. `make docs`
+// generates its remedies and its type Reason from both, so mypy rejects a reason that the command explain does not know.
+func PythonReasons() []v1alpha1.ReasonInfo {
+	var all []v1alpha1.ReasonInfo
+	for _, r := range slices.Concat(sandboxReasons(), callReasons(), requestReasons()) {
+		all = append(all, v1alpha1.ReasonInfo{Reason: r.reason, Meaning: r.meaning, Remedy: r.remedy})
+	}
+	return all
+}
+
+type pythonReason struct{ reason, meaning, remedy string }
+
+func sandboxReasons() []pythonReason {
+	return []pythonReason{
+		{"NotMounted", "Another client has unmounted one of the sandbox's mounts, so no command runs.", "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount()."},
+		{"WorkdirUnusable", "No shell can start in the sandbox's workdir.", "Check that the image has /bin/sh, and that a pool for roots gets a Root among its mounts. If a command has broken a root, rewind it. Otherwise call terminate() and create_sandbox(), which keeps the workspaces, except for temporary ones."},
+		{"RootUnusable", "The pool is not one for roots, or the root cannot run commands.", "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind()."},
+		{"TokenRefused", "The client lacks the token key, or its key does not match the Pod's public key.", "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the private key with whose public key the pool's Pods have started."},
+		{"RuntimeUnsupported", "The pool's template or the connection_config is for another runtime than sandboxd.", "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd."},
+		{"RuntimeUnreachable", "The client cannot connect to the sandbox's sandboxd.", "Check that the Pod runs, and that a NetworkPolicy lets this client reach sandboxd's two ports. kubectl port-forward, the default outside a cluster, cannot reach a gVisor Pod."},
+	}
+}
+
+func callReasons() []pythonReason {
+	return []pythonReason{
+		{"Invalid", "An argument is invalid, so nothing was changed.", "Correct the argument that the message names."},
+		{"CopyNotFound", "The user has no writable copy at this target.", "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first."},
+		{"ConcurrentChange", "Another call has changed the same target or history during the wait.", "Do not change one thing from two places at once. Repeat the call if you still need it."},
+		{"CheckpointsDropped", "The workspace's history has exceeded its budget, so some checkpoints were deleted.", "Raise history_budget=, or pin() the checkpoints that you need."},
+		{"NameTaken", "A snapshot of something else has this name.", "Pass another name=, or call delete_snapshot() first."},
+		{"RefNotFound", "The repository has no branch or tag with this name.", "Correct ref=, or pass a commit's full ID."},
+		{"RefAmbiguous", "The repository has both a branch and a tag with this name.", "Start ref= with refs/heads/ or refs/tags/."},
+		{"GitMissing", "The client cannot run git, which resolves a branch or a tag.", "Install git, or pass a commit's full ID."},
+		{"GitFailed", "The client's git cannot read the repository's branches and tags.", "Check the URL and the client's access to the repository, or pass a commit's full ID."},
+	}
+}
+
+// requestReasons are those of a request to the API server.
+func requestReasons() []pythonReason {
+	return []pythonReason{
+		{"NoConfiguration", "The client has found neither a kubeconfig nor a service account.", "Set KUBECONFIG, run in a Pod with a service account, or pass Client(api_client=...)."},
+		{"Unauthorized", "The API server rejects the client's credentials.", "Log in to the cluster again, and create a new Client."},
+		{"Forbidden", "RBAC or an admission policy has refused the request.", "Check the namespace and Client(policy=...). You need the role node-mounts-service and the verb delegate on that policy, from a ClusterRoleBinding. Or omit user=, with node-mounts-user, the verb use, and get and exec on your Pod."},
+		{"NotFound", "The Pod, the sandbox or another object does not exist, or has ended.", `Check the name and the namespace: pass Client(namespace=...), or "NAMESPACE/NAME".`},
+		{"NotInstalled", "The cluster lacks a CustomResourceDefinition that the call needs.", "Check that this is the right cluster. It needs Node Mounts with controller.enabled, and agent-sandbox for claims."},
+		{"Unavailable", "The API server has not responded, so the request may or may not have been applied.", "Check the connection to the API server, and repeat the call."},
+		{"AlreadyExists", "Another object has this name.", "Choose another name, or delete that object."},
+		{"Conflict", "Another client keeps changing the object.", "Repeat the call."},
+		{"BadRequest", "The API server, or a proxy before it, has rejected the request for another reason.", "Remove the cause in the message, and repeat the call."},
+	}
+}
