@@ -8,6 +8,7 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/client-go/rest"
 
@@ -19,6 +20,10 @@ import (
 // settleTime is how long a user must own nothing before their deletion ends. The controllers need a moment to show the
 // data of an object that was deleted just before, or to notice that a binding with a template is gone.
 const settleTime = 2 * time.Second
+
+// relistInterval limits each wait during the deletion of a user. A sandbox that has started meanwhile can hold a workspace,
+// and only the next list finds that sandbox.
+const relistInterval = 5 * time.Second
 
 // errNoUserName keeps an unset variable from selecting the objects that services have created without a user.
 var errNoUserName = errors.New("the user's name is empty")
@@ -96,15 +101,18 @@ func list[T any, P object[T]](ctx context.Context, r *rest.Request, resource, na
 
 // Objects are the custom resources that users own.
 type Objects struct {
+	Sandboxes  []Sandbox
 	Bindings   []v1alpha1.MountBinding
 	Workspaces []v1alpha1.Workspace
 	Snapshots  []v1alpha1.MountSnapshot
 	Retained   []v1alpha1.RetainedData
+	// SandboxesErr is the API server's refusal if the caller may not list SandboxClaims.
+	SandboxesErr error
 }
 
 // Len returns the number of objects.
 func (o Objects) Len() int {
-	return len(o.Bindings) + len(o.Workspaces) + len(o.Snapshots) + len(o.Retained)
+	return len(o.Sandboxes) + len(o.Bindings) + len(o.Workspaces) + len(o.Snapshots) + len(o.Retained)
 }
 
 // Of returns the objects that [Users.Delete] deletes for a user. That omits the retained data of other clusters.
@@ -113,6 +121,7 @@ func (o Objects) Of(user User) Objects {
 	forks := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork != nil })
 	others := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork == nil })
 	return Objects{
+		Sandboxes:  filter(o.Sandboxes, func(s *Sandbox) bool { return s.BelongsTo(user) }),
 		Bindings:   filter(o.Bindings, func(b *v1alpha1.MountBinding) bool { return user.Owns(b.Spec.Access) }),
 		Workspaces: filter(slices.Concat(forks, others), func(w *v1alpha1.Workspace) bool { return user.Owns(w.Spec.Access) }),
 		Snapshots:  filter(o.Snapshots, func(s *v1alpha1.MountSnapshot) bool { return user.Owns(s.Spec.Access) }),
@@ -133,7 +142,7 @@ func filter[T any](all []T, keep func(*T) bool) (kept []T) {
 
 // Users deletes all that a user has. Its permissions and errors are those of [MountBindings].
 type Users struct {
-	// Progress, unless nil, is called before the wait for a workspace that a Pod still has.
+	// Progress, unless nil, is called every few seconds during the wait for a workspace that a Pod still mounts.
 	Progress func(*v1alpha1.Workspace)
 	api      rest.Interface
 }
@@ -143,12 +152,16 @@ func NewUsers(api rest.Interface) *Users { return &Users{api: api} }
 
 // Objects returns the objects of all users in a namespace, or with "" in all namespaces.
 func (c *Users) Objects(ctx context.Context, namespace string) (Objects, error) {
-	return c.selectObjects(ctx, namespace, fields.Everything(), fields.Everything())
+	return c.selectObjects(ctx, namespace, userLabel, fields.Everything(), fields.Everything())
 }
 
-// selectObjects returns all MountBindings and MountSnapshots, and at least the selected Workspaces and RetainedData.
-func (c *Users) selectObjects(ctx context.Context, namespace string, workspaces, retained fields.Selector) (all Objects, err error) {
+// selectObjects returns all MountBindings and MountSnapshots, and at least the selected objects of the other kinds.
+func (c *Users) selectObjects(ctx context.Context, namespace, sandboxes string, workspaces, retained fields.Selector) (all Objects, err error) {
 	// Each kind is read before those that its objects can turn into, so that none slips between two lists.
+	all.Sandboxes, all.SandboxesErr = c.listSandboxes(ctx, namespace, sandboxes)
+	if all.SandboxesErr != nil && !apierrors.IsForbidden(all.SandboxesErr) {
+		return Objects{}, all.SandboxesErr
+	}
 	if all.Bindings, err = list[v1alpha1.MountBinding](ctx, c.api.Get(), bindingsResource, namespace); err != nil {
 		return Objects{}, err
 	}
@@ -162,40 +175,50 @@ func (c *Users) selectObjects(ctx context.Context, namespace string, workspaces,
 	return all, err
 }
 
-// Delete deletes a user's MountBindings, Workspaces and MountSnapshots in a namespace, or with "" in all namespaces,
-// and purges their files and the user's retained data. That cannot be undone. It returns once nothing is left, and can
-// be repeated. Whatever creates objects for the user must have stopped. Secrets and home folders stay.
+// Delete ends a user's sandboxes in a namespace, or with "" in all namespaces, deletes the user's MountBindings,
+// Workspaces and MountSnapshots, and purges their files and the user's retained data. That cannot be undone. It returns
+// once nothing is left, and can be repeated. Secrets and home folders stay, and so do sandboxes if the caller may not
+// list SandboxClaims.
 func (c *Users) Delete(ctx context.Context, namespace string, user User) error {
 	if user.Name == "" {
 		return errNoUserName
 	}
+	var waitErr error // names what the last round has waited for in vain
 	for wasEmpty := false; ; {
-		all, err := c.selectObjects(ctx, namespace, user.selector(), fields.OneTermEqualSelector("data.owner.user", user.Name))
+		owned, err := c.deleteAll(ctx, namespace, user)
 		if err != nil {
-			return err
+			return errors.Join(err, waitErr)
 		}
-		owned := all.Of(user)
 		isEmpty := owned.Len() == 0
 		switch {
 		case isEmpty && wasEmpty:
 			return nil
 		case isEmpty:
-			err = sleep(ctx, settleTime)
+			waitErr = sleep(ctx, settleTime)
 		default:
-			err = c.deleteAll(ctx, owned)
+			waitErr = c.waitDeleted(ctx, owned)
 		}
-		if err != nil {
-			return err
+		isRelistDue := errors.Is(waitErr, context.DeadlineExceeded) && ctx.Err() == nil
+		if waitErr != nil && !isRelistDue {
+			return waitErr
 		}
 		wasEmpty = isEmpty
 	}
 }
 
-// deleteAll asks for all deletions before it waits for any, so that a workspace on a lost node keeps nothing else. The
-// bindings go first: they keep workspaces mounted, and their templates create them. Forks are next, because the purge of
-// their parent, retained or not, waits for theirs.
-func (c *Users) deleteAll(ctx context.Context, owned Objects) error {
+// deleteAll requests all deletions and waits for none, so that a workspace on a lost node keeps nothing else. Sandboxes
+// and bindings go first: they keep workspaces mounted, and their templates create them. Forks are next, because the purge
+// of their parent, retained or not, waits for theirs.
+func (c *Users) deleteAll(ctx context.Context, namespace string, user User) (Objects, error) {
+	all, err := c.selectObjects(ctx, namespace, user.sandboxSelector(), user.selector(), fields.OneTermEqualSelector("data.owner.user", user.Name))
+	if err != nil {
+		return Objects{}, err
+	}
+	owned := all.Of(user)
 	var errs []error
+	for i := range owned.Sandboxes {
+		errs = append(errs, c.deleteSandbox(ctx, &owned.Sandboxes[i]))
+	}
 	for i := range owned.Bindings {
 		errs = append(errs, NewMountBindings(c.api).Delete(ctx, &owned.Bindings[i]))
 	}
@@ -210,17 +233,27 @@ func (c *Users) deleteAll(ctx context.Context, owned Objects) error {
 	}
 	// The next list has an object that was replaced or adopted meanwhile.
 	errs = slices.DeleteFunc(errs, func(err error) bool { return apierrors.IsNotFound(err) || apierrors.IsConflict(err) })
-	if err := errors.Join(errs...); err != nil {
-		return err
-	}
-	return c.waitDeleted(ctx, owned)
+	return owned, errors.Join(errs...)
 }
 
+func waitsForFinalizers(kind string, o metav1.Object) error {
+	message := fmt.Sprintf("the deletion of the %s %s/%s waits for its finalizers %q", kind, o.GetNamespace(), o.GetName(), o.GetFinalizers())
+	return &MountError{Reason: v1alpha1.ReasonInProgress, Message: message}
+}
+
+// waitDeleted returns context.DeadlineExceeded, and what it waits for, after relistInterval.
 func (c *Users) waitDeleted(ctx context.Context, owned Objects) error {
+	ctx, cancel := context.WithTimeout(ctx, relistInterval)
+	defer cancel()
+	for _, s := range owned.Sandboxes {
+		if s.DeletionTimestamp != nil { // it has outlasted an earlier deletion
+			<-ctx.Done()
+			return errors.Join(ctx.Err(), waitsForFinalizers("SandboxClaim", &s))
+		}
+	}
 	for i := range owned.Bindings {
 		_, err := waitFor(ctx, c.api, bindingsResource, &owned.Bindings[i], func(o *v1alpha1.MountBinding) (bool, error) {
-			message := fmt.Sprintf("the deletion of the MountBinding %s/%s waits for its finalizers %q", o.Namespace, o.Name, o.Finalizers)
-			return false, &MountError{Reason: v1alpha1.ReasonInProgress, Message: message}
+			return false, waitsForFinalizers("MountBinding", o)
 		})
 		if ignoreNotFound(err) != nil {
 			return err

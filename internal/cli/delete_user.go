@@ -35,14 +35,15 @@ func newDeleteUser() *cobra.Command {
 	var o deleteUserOptions
 	cmd := &cobra.Command{
 		Use:   "delete-user NAME",
-		Short: "Delete a user's mounts, forks, workspaces, snapshots, retained data and Secrets",
-		Long: `delete-user deletes the MountBindings, Workspaces and MountSnapshots of a user, and purges their
-files and the user's retained data, which cannot be undone. It also deletes the mountable Secrets
-that name the user as their owner. It prints those objects first, and then what remains. It
-waits until they are gone, and can be repeated. It never deletes a home folder.
+		Short: "Delete a user's sandboxes, mounts, forks, workspaces, snapshots, retained data and Secrets",
+		Long: `delete-user ends the sandboxes that Python's SandboxClient has created for a user. It deletes the
+user's MountBindings, Workspaces and MountSnapshots, and purges their files and the user's retained
+data, which cannot be undone. It also deletes the mountable Secrets that name the user as their
+owner. It prints those objects first, and then what remains. It waits until they are gone, and can
+be repeated. It never deletes a home folder.
 
 NAME is a user for whom a service acts, or with --author an account that creates its own objects.
-First end the user's Pods and their access, or the objects come back.`,
+First end the user's access and their other Pods, or the objects come back.`,
 		Example: `  node-mounts delete-user ada -A --dry-run
   node-mounts delete-user oidc:bob --author -A`,
 		Args: cmdline.ArgsBetween(1, 1, "a NAME"),
@@ -136,6 +137,14 @@ func (o *deleteUserOptions) checkOnePolicy(owned client.Objects, secrets []metav
 	for _, s := range secrets {
 		policies.Insert(policy.SecretPolicies(&s)...)
 	}
+	// A claim's label contains only a digest of its policy.
+	for i, s := range owned.Sandboxes {
+		isUnder := func(name string) bool { return s.BelongsTo(client.User{Name: o.user.Name, Policy: name}) }
+		isCounted := slices.ContainsFunc(sets.List(policies), isUnder) || slices.ContainsFunc(owned.Sandboxes[:i], s.HasSameOwner)
+		if !isCounted {
+			policies.Insert("that of the SandboxClaim " + s.Name)
+		}
+	}
 	if policies.Len() <= 1 {
 		return nil
 	}
@@ -163,6 +172,9 @@ func listDeleted(owned client.Objects, secrets []metav1.PartialObjectMetadata) [
 	objects := []deletedObject{}
 	add := func(kind string, o metav1.ObjectMeta, detail string) {
 		objects = append(objects, deletedObject{Kind: kind, Namespace: o.Namespace, Name: o.Name, Detail: detail})
+	}
+	for _, s := range owned.Sandboxes {
+		add("SandboxClaim", s.ObjectMeta, "")
 	}
 	for _, b := range owned.Bindings {
 		add("MountBinding", b.ObjectMeta, "policy "+b.Spec.PolicyName())
@@ -216,6 +228,9 @@ func (o *deleteUserOptions) describeRemains(all client.Objects) []string {
 		"their home folder, and their files in shared folders, volumes and buckets",
 		"backups of the store, and what nodes have cached",
 		"the writable copies in Pods that still run, including other users' copies of their snapshots",
+	}
+	if all.SandboxesErr != nil && !o.user.IsAuthor {
+		remains = append(remains, "their sandboxes, which you may not look for: "+all.SandboxesErr.Error())
 	}
 	if !o.allNamespaces {
 		remains = append(remains, "what they have in other namespaces, and in deleted ones: pass -A")

@@ -1,5 +1,6 @@
 """Deleting workspaces and snapshots, and the data that outlives them."""
 
+import math
 import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -65,10 +66,10 @@ def _purge_withdrawal(o: Json) -> Json:
     return {"annotations": {PURGE: None}} if PURGE in o["metadata"].get("annotations", {}) else {}
 
 
-async def until_deleted(api: Api, resource: Resource, o: Json) -> Json | None:
+async def until_deleted(api: Api, resource: Resource, o: Json, seconds: float = math.inf) -> Json | None:
     """Returns None once the object is gone, or its last version if the time is up."""
     with unless_not_found():
-        return await api.watch(resource, o, lambda _: False)
+        return await api.watch(resource, o, lambda _: False, seconds)
     return None
 
 

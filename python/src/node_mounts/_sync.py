@@ -238,10 +238,10 @@ class Client:
         run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
 
     def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
-        """Deletes the mounts, workspaces, snapshots and retained data of a service's user in a namespace, and waits.
+        """Ends the sandboxes of a service's user, deletes their mounts, workspaces and snapshots, and waits.
 
-        Their files are purged, which cannot be undone. First end the user's sandboxes. Secrets and home folders stay.
-        So do the objects under any other policy than the client's.
+        Their files and retained data are purged, which cannot be undone. Secrets and home folders stay. So do Pods that
+        no SandboxClient has claimed for the user, and the objects under any other policy than the client's.
         """
         run_blocking(self._call(timeout).users.delete(user, namespace))
 

@@ -1,11 +1,13 @@
-"""Deleting all that a user of a service has."""
+"""Finds and deletes all that a user of a service owns."""
 
+import hashlib
 import time
-from collections.abc import Iterator
+import warnings
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from ._api import BINDINGS, RETAINED, SNAPSHOTS, WORKSPACES, Api, Resource, ready_condition
-from ._errors import ApiError, invalid_argument, timeout_error
+from ._api import BINDINGS, CLAIMS, RETAINED, SNAPSHOTS, WORKSPACES, Api, Resource, ready_condition
+from ._errors import ApiError, NodeMountsError, invalid_argument, timeout_error
 from ._object_names import Names
 from ._retained import Deletion, request_purge, until_deleted
 from ._types import Json
@@ -13,6 +15,22 @@ from ._types import Json
 # How long a user must own nothing before their deletion ends. The controllers need a moment to show the data of an
 # object that was deleted just before, or to notice that a binding with a template is gone.
 SETTLE_TIME = 2
+# Limits each wait. A sandbox that has started meanwhile can hold a workspace, and only the next list finds it.
+RELIST_INTERVAL = 5
+# Names the owner of a SandboxClaim. client/sandboxes.go reads it too.
+USER_LABEL = "mounts.datalayer.io/user-digest"
+
+
+def user_digest(policy: str, user: str | None) -> str:
+    """Returns the value of USER_LABEL. Two services may mean different people by one name."""
+    if user is None:
+        return "none"
+    return ".".join(hashlib.sha256(name.encode()).hexdigest()[:24] for name in (user, policy))
+
+
+def _check_name(user: str) -> None:
+    if not isinstance(user, str) or not user:  # which would select the objects of services that name no user
+        raise invalid_argument("user", "the user must be a name that is not empty")
 
 
 class Users:
@@ -23,12 +41,32 @@ class Users:
         self._policy = policy
         self._namespace = namespace
 
+    async def claims(self, user: str | None, namespace: str | None, labels: str | None = None) -> list[Json]:
+        """Returns the SandboxClaims that match a label selector and, unless that is None, belong to the user."""
+        selectors = [labels] if labels else []
+        if user is not None:
+            _check_name(user)
+            selectors.append(f"{USER_LABEL}={user_digest(self._policy, user)}")
+        return await self._api.list(CLAIMS, namespace or self._namespace, ",".join(selectors))
+
+    async def _visible_claims(self, user: str, namespace: str | None) -> list[Json]:
+        """A service without sandboxes, such as JupyterHub, needs neither agent-sandbox nor a right to its claims."""
+        try:
+            return await self.claims(user, namespace)
+        except ApiError as error:
+            if error.reason not in ("NotInstalled", "Forbidden"):
+                raise
+            # Authorization comes first, so only discovery shows whether the resource exists.
+            if error.reason == "Forbidden" and await _is_installed(self._api, CLAIMS):
+                warnings.warn(f"the user's sandboxes, if any, keep running: {error.message}", stacklevel=1)
+            return []
+
     async def delete(self, user: str, namespace: str | None) -> None:
-        if not isinstance(user, str) or not user:  # which would select the objects of services that name no user
-            raise invalid_argument("user", "the user must be a name that is not empty")
+        _check_name(user)
         was_empty = False
         while True:
-            owned = await _find(self._api, namespace or self._namespace, self._policy, user)
+            owned = [(CLAIMS, claim) for claim in await self._visible_claims(user, namespace)]
+            owned += await _find(self._api, namespace or self._namespace, self._policy, user)
             if not owned and was_empty:
                 return
             was_empty = not owned
@@ -38,10 +76,14 @@ class Users:
             for resource, o in owned:
                 with _unless_replaced():
                     await _delete(self._api, resource, o)
-            for resource, o in owned:
-                await _wait(self._api, resource, o)
+            delay = await _wait(self._api, owned)
             if owned and time.monotonic() >= self._api.deadline:
-                raise timeout_error("InProgress", f"the deletion of {user!r} is not confirmed yet")
+                raise delay or timeout_error("InProgress", f"the deletion of {user!r} is not confirmed yet")
+
+
+async def _is_installed(api: Api, resource: Resource) -> bool:
+    discovery = await api.request("ApisApi", "get_api_versions")
+    return any(group["name"] == resource.group for group in discovery["groups"])
 
 
 async def _find(api: Api, namespace: str, policy: str, user: str) -> list[tuple[Resource, Json]]:
@@ -70,7 +112,7 @@ def _unless_replaced() -> Iterator[None]:
 
 
 async def _delete(api: Api, resource: Resource, o: Json) -> None:
-    if resource == BINDINGS:
+    if resource in (CLAIMS, BINDINGS):
         await api.delete(resource, o)
     elif resource == RETAINED:
         await request_purge(api, o)
@@ -78,10 +120,13 @@ async def _delete(api: Api, resource: Resource, o: Json) -> None:
         await Deletion(api, resource, o).purging()
 
 
-async def _wait(api: Api, resource: Resource, o: Json) -> None:
-    if not (last := await until_deleted(api, resource, o)):
-        return
-    what = f"the {resource.kind} {o['metadata']['name']} is not deleted yet"
-    if "podName" in last.get("status", {}) and resource == WORKSPACES:
-        raise timeout_error("Terminating", f"{what}: {ready_condition(last)['message']}")
-    raise timeout_error("InProgress", what)
+async def _wait(api: Api, owned: Sequence[tuple[Resource, Json]]) -> NodeMountsError | None:
+    """Returns the error for the first object that outlasts RELIST_INTERVAL, or None once all are gone."""
+    for resource, o in owned:
+        if not (last := await until_deleted(api, resource, o, RELIST_INTERVAL)):
+            continue
+        what = f"the {resource.kind} {o['metadata']['name']} is not deleted yet"
+        if "podName" in last.get("status", {}) and resource == WORKSPACES:
+            return timeout_error("Terminating", f"{what}: {ready_condition(last)['message']}")
+        return timeout_error("InProgress", what)
+    return None

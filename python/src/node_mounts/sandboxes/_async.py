@@ -240,8 +240,10 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         sandbox: AsyncSandbox = await self._claims.get(claim_name, namespace, user, resolve_timeout, options)
         return sandbox
 
-    async def list_all_sandboxes(self, namespace: str | None = None, label_selector: str | None = None) -> list[str]:
-        return await super().list_all_sandboxes(namespace or self._claims.namespace, label_selector)
+    async def list_all_sandboxes(
+        self, namespace: str | None = None, label_selector: str | None = None, *, user: str | None = None
+    ) -> list[str]:
+        return await self._claims.names(namespace, label_selector, user)
 
     async def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
         await self._claims.delete(claim_name, namespace, user)

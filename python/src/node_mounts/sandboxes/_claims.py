@@ -14,14 +14,15 @@ from weakref import WeakValueDictionary
 from k8s_agent_sandbox.exceptions import SandboxNotFoundError
 from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
 
-from .._api import BINDINGS, CLAIMS, unless_not_found
+from .._api import BINDINGS, CLAIMS, RETRY_TIMEOUT, unless_not_found
 from .._bindings import Binding
 from .._errors import ApiError, NodeMountsError, invalid_argument, mount_error
 from .._mounts import Mount, check_mounts, generated_names, with_object_names
 from .._object_names import Names, object_name
 from .._operations import Operations
 from .._types import Checkpoint, Json
-from ._request import CALL_LABEL, REQUEST_LABEL, USER_LABEL, Request, user_digest
+from .._users import USER_LABEL, user_digest
+from ._request import CALL_LABEL, REQUEST_LABEL, Request
 from ._rewind import Rewind
 from ._root import check_root
 from ._runtime import Runtime
@@ -229,6 +230,10 @@ class Claims:
             user = min(_users_of(bindings), default=None)
         _check_user(claim, bindings, self._policy, user)
         return Session(self._call, claim, user)
+
+    async def names(self, namespace: str | None, labels: str | None, user: str | None) -> list[str]:
+        claims = await self._call(RETRY_TIMEOUT).users.claims(self._user if user is None else user, namespace, labels)
+        return [claim["metadata"]["name"] for claim in claims]
 
     async def delete(self, name: str, namespace: str | None, user: str | None) -> None:
         """The SDK's method terminates a sandbox that it tracks, but of any other it only deletes the claim."""

@@ -9,10 +9,10 @@ from .._bindings import Entries, without_template
 from .._errors import invalid_argument
 from .._mounts import Mount
 from .._types import Json
+from .._users import USER_LABEL, user_digest
 
 # The SDK creates a claim with labels, but with no annotations. A label cannot hold every user's name or target, so
 # these have digests.
-USER_LABEL = "mounts.datalayer.io/user-digest"
 WORKDIR_LABEL = "mounts.datalayer.io/workdir-digest"
 REQUEST_LABEL = "mounts.datalayer.io/request-digest"
 # A random value for each call. With it, a call that fails finds the claim that it has created, and no other.
@@ -23,11 +23,6 @@ FIRST_UID_LABEL = "mounts.datalayer.io/first-uid"
 
 def digest(value: object) -> str:
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
-
-
-def user_digest(policy: str, user: str | None) -> str:
-    """Returns the value of USER_LABEL. Two services may mean different people by one name."""
-    return digest(None if user is None else [policy, user])
 
 
 def is_copy(entry: Json) -> bool:

@@ -276,8 +276,11 @@ class SandboxClient(SdkClient[Sandbox]):
         sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, resolve_timeout, {}))
         return sandbox
 
-    def list_all_sandboxes(self, namespace: str | None = None, label_selector: str | None = None) -> list[str]:
-        return super().list_all_sandboxes(namespace or self._claims.namespace, label_selector)
+    def list_all_sandboxes(
+        self, namespace: str | None = None, label_selector: str | None = None, *, user: str | None = None
+    ) -> list[str]:
+        """Lists the names of claims, forks included. If the call or the client has a `user`, only that user's."""
+        return run_blocking(self._claims.names(namespace, label_selector, user))
 
     def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
         """Is `Sandbox.terminate` by name, with `user` as in get_sandbox. Like the SDK, it only logs a failure."""

@@ -10,9 +10,8 @@ from .._operations import Operations
 from .._retained import until_deleted
 from .._scope import OWNER_LABEL, find_access, is_same_user
 from .._types import Claim, Json
-from .._users import SETTLE_TIME
+from .._users import SETTLE_TIME, USER_LABEL, user_digest
 from .._workspaces import is_temporary
-from ._request import USER_LABEL, user_digest
 
 
 async def find_temporary(call: Operations, namespace: str, entries: Iterable[Json], user: str | None) -> dict[str, str]:
