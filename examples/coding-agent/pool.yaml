@@ -44,6 +44,7 @@ spec:
           securityContext:            # with NET_RAW, a sandbox could intercept its neighbors' tokens
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
+          terminationMessagePolicy: FallbackToLogsOnError
           resources:
             requests: {cpu: 50m, memory: 128Mi}        # of an idle Pod; raise them to what your users need
             limits: {cpu: 2, memory: 2Gi}
@@ -55,7 +56,8 @@ spec:
         - {name: node-mount-gateway, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: programs, emptyDir: {}}
         - {name: state, emptyDir: {}}
-        - {name: public-key, configMap: {name: sandbox-public-key}}   # the service's; it encrypts the Pod's token
+        # The service's key encrypts the Pod's token. Without it, wait-for-mounts fails and names the cause.
+        - {name: public-key, configMap: {name: sandbox-public-key, optional: true}}
 ---
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxWarmPool

@@ -124,6 +124,9 @@ func (s *session) progressLines(ctx context.Context, p *corev1.Pod) []string {
 		lines = append(lines, cmdline.Sanitize(target)+": "+reason)
 	}
 	slices.Sort(lines)
+	if problem := podinfo.Problem(p.Status); problem != "" {
+		lines = append(lines, problem)
+	}
 	return lines
 }
 

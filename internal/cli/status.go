@@ -35,12 +35,13 @@ type statusOptions struct {
 func newStatus() *cobra.Command {
 	var s statusOptions
 	cmd := &cobra.Command{
-		Use:   "status [POD]",
+		Use:   "status [POD|CLAIM]",
 		Short: "Show the desired and actual mounts of Pods",
 		Long: `status lists the Pods that have mounts or can receive them; for a user who may not list
 Pods, those that their roles name. Given a Pod, it shows each mount, the digest of an image, the
 reason for any failure, and the unmounted copies. A stale status is for an earlier grant, or was
-written before the node went down or the containers stopped.
+written before the node went down or the containers stopped. In place of a Pod it takes a
+SandboxClaim, as NAME or sandboxclaim/NAME. If the Pod does not run, it shows why.
 
 It also queries the agents on the Pods' nodes, which requires create on pods/exec in their
 namespace. Unavailable values are shown as -, with the reason on standard error.
@@ -150,11 +151,7 @@ func inNamespace(namespace string) string {
 }
 
 func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg string) error {
-	c, pod, err := s.connectToPod(arg)
-	if err != nil {
-		return err
-	}
-	p, err := c.getPod(ctx, pod)
+	c, p, err := s.connectAndFindPod(ctx, arg)
 	if err != nil {
 		return err
 	}
@@ -186,6 +183,9 @@ func (s *statusOptions) writePodTables(out io.Writer, pod podSummary, waiting ma
 	wide := s.format == printer.Wide
 	if err := writePods(out, []podSummary{pod}, wide, false); err != nil {
 		return err
+	}
+	if pod.Problem != "" {
+		fmt.Fprintf(out, "\nProblem: %s\n", pod.Problem)
 	}
 	if len(pod.Targets) > 0 {
 		fmt.Fprintln(out)

@@ -17,7 +17,6 @@ import (
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/klog/v2"
 
-	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -38,14 +37,11 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	ctx := cmd.Context()
 	selector := fields.Everything()
 	if len(args) > 0 {
-		name, err := podName(args[0])
+		_, p, err := s.connectAndFindPod(ctx, args[0])
 		if err != nil {
 			return err
 		}
-		if _, err := c.getPod(ctx, client.PodRef{Namespace: c.namespace, Name: name}); err != nil {
-			return err
-		}
-		selector = fields.OneTermEqualSelector(metav1.ObjectNameField, name)
+		selector = fields.OneTermEqualSelector(metav1.ObjectNameField, p.Name)
 	}
 	// Fail if this first request fails. Later errors are retried, because a restarting API server
 	// briefly denies requests that it normally allows.

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // Pod states in addition to those that the agent reports.
@@ -58,6 +59,7 @@ type podSummary struct {
 	Node      string    `json:"node,omitempty"`
 	Phase     string    `json:"phase,omitempty"`
 	Created   time.Time `json:"created"`
+	Problem   string    `json:"problem,omitempty"` // why the Pod does not run
 
 	State  string `json:"state"`
 	Status string `json:"status"`
@@ -112,7 +114,7 @@ type targetSummary struct {
 // summarize combines a Pod's grant and status. It ignores a stale status.
 func summarize(p *corev1.Pod, names grant.Names) podSummary {
 	s := podSummary{
-		Namespace: p.Namespace, Name: p.Name, UID: string(p.UID), Node: p.Spec.NodeName,
+		Namespace: p.Namespace, Name: p.Name, UID: string(p.UID), Node: p.Spec.NodeName, Problem: podinfo.Problem(p.Status),
 		Phase: string(p.Status.Phase), Created: p.CreationTimestamp.UTC(), State: stateNone, Status: statusNone,
 	}
 	var set grant.Set

@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // observationLead is the most time before the deadline at which the Pod is fetched to explain a
@@ -294,6 +295,9 @@ func (o *operation) timeoutError(cause error, observed observedPod, bindings []v
 	}
 	pending, hasReason := errors.AsType[*client.MountError](cause)
 	isInUse := hasReason && pending.Reason == v1alpha1.ReasonWorkspaceInUse
+	if podinfo.Problem(observed.pod.Status) != "" && !isInUse {
+		return cmdline.Timeout(fmt.Errorf("%w: %s", err, observed.progress), "`kubectl describe pod "+o.kubectlArgs(o.ref)+"` shows the Pod's events")
+	}
 	if observed.progress != "" && !isInUse {
 		return cmdline.Timeout(fmt.Errorf("%w: %s", err, observed.progress), "the agent continues: `node-mounts wait "+o.podArgs(o.ref)+" --timeout 5m` waits longer")
 	}

@@ -55,6 +55,9 @@ func (s *shared) agentStatus(pod *corev1.Pod) (status grant.Status, upToDate boo
 	return status, describesGrant && !nodemounts.IsStale(pod, status)
 }
 
+// podProblem returns podinfo.Problem, which the cache keeps in place of the statuses from which it is derived.
+func podProblem(pod *corev1.Pod) string { return pod.Status.Message }
+
 // containsMount reports whether one of mounts equals m, apart from the fields that cause no remount.
 func containsMount(mounts []grant.Mount, m grant.Mount) bool {
 	return slices.ContainsFunc(mounts, func(other grant.Mount) bool {

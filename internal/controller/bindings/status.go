@@ -92,7 +92,7 @@ func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	}
 	r.track(&o, targets, len(results))
 	recheckAfter := r.holdBackResumes(&o, results)
-	status := r.computeStatus(&o, results)
+	status := r.computeStatus(ctx, &o, results)
 	if equality.Semantic.DeepEqual(status, o.Status) {
 		r.endWait(req.NamespacedName)
 		return ctrl.Result{RequeueAfter: recheckAfter}, nil
@@ -189,7 +189,7 @@ func (r *statusReconciler) resultOf(o *v1alpha1.MountBinding, pod *corev1.Pod, d
 }
 
 // computeStatus returns an object's new status.
-func (r *statusReconciler) computeStatus(o *v1alpha1.MountBinding, results []podResult) v1alpha1.MountBindingStatus {
+func (r *statusReconciler) computeStatus(ctx context.Context, o *v1alpha1.MountBinding, results []podResult) v1alpha1.MountBindingStatus {
 	status := v1alpha1.MountBindingStatus{Conditions: slices.Clone(o.Status.Conditions), TotalPods: int32(len(results)), Mounts: worstMounts(results)}
 	for i, result := range results {
 		if result.Ready {
@@ -208,7 +208,7 @@ func (r *statusReconciler) computeStatus(o *v1alpha1.MountBinding, results []pod
 	status.Workspaces = r.workspaceStatuses(o, status.Mounts, reports)
 	unsaved := r.addFinalSaves(o, &status)
 
-	ready := r.readyCondition(o, results, unsaved)
+	ready := r.readyCondition(ctx, o, results, unsaved)
 	ready.Type = v1alpha1.ConditionReady
 	ready.ObservedGeneration = o.Generation
 	ready.LastTransitionTime = metav1.NewTime(r.Clock.Now())
@@ -219,7 +219,7 @@ func (r *statusReconciler) computeStatus(o *v1alpha1.MountBinding, results []pod
 }
 
 // readyCondition describes the first result. unsaved is a target whose final save is awaited, or "".
-func (r *statusReconciler) readyCondition(o *v1alpha1.MountBinding, results []podResult, unsaved string) metav1.Condition {
+func (r *statusReconciler) readyCondition(ctx context.Context, o *v1alpha1.MountBinding, results []podResult, unsaved string) metav1.Condition {
 	ready := func(reason, message string) metav1.Condition {
 		return metav1.Condition{Status: metav1.ConditionTrue, Reason: reason, Message: message}
 	}
@@ -235,11 +235,25 @@ func (r *statusReconciler) readyCondition(o *v1alpha1.MountBinding, results []po
 	case len(results) == 0 && cannotResolveClaim:
 		return notReady(v1alpha1.ReasonNoPods, "the controller cannot list Sandboxes and SandboxClaims: see its log")
 	case len(results) == 0:
-		return notReady(v1alpha1.ReasonNoPods, "no running Pod with the gateway's label matches spec.pods")
+		return notReady(v1alpha1.ReasonNoPods, r.describeNoPods(ctx, o))
 	case results[0].Reason != "": // an attachment is missing
 		return ready(results[0].Reason, results[0].Name+" starts without "+results[0].Message)
 	}
 	return ready(v1alpha1.ReasonMounted, fmt.Sprintf("%d of %[1]d Pods have all mounts", len(results)))
+}
+
+// describeNoPods names the cause if an object's only Pod has failed, as after an eviction by kubelet.
+func (r *statusReconciler) describeNoPods(ctx context.Context, o *v1alpha1.MountBinding) string {
+	const noMatch = "no running Pod with the gateway's label matches spec.pods"
+	pods, err := r.podsFor(ctx, o)
+	mayLackAccess := o.Spec.Author != nil // an author can name any Pod
+	if err != nil || len(pods) != 1 || mayLackAccess {
+		return noMatch
+	}
+	if pod := &pods[0]; r.selects(o, pod) && pod.DeletionTimestamp == nil && podProblem(pod) != "" {
+		return pod.Name + ": " + podProblem(pod)
+	}
+	return noMatch
 }
 
 // worstMounts returns each target's state in the Pod that is furthest from ready.

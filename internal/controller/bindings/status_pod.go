@@ -121,13 +121,17 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 	desired = slices.DeleteFunc(slices.Clone(desired), func(m desiredMount) bool { return m.spec.object.UID != o.UID })
 	states := map[string]v1alpha1.MountStatus{} // by target
 	for _, m := range desired {
+		reported := reportedState(m.Target, status, discards)
+		waitsForPod := podProblem(pod) != "" && (!upToDate || reported.Reason == v1alpha1.ReasonPodNotReady)
 		switch {
 		case !containsMount(granted, m.Mount): // the target may still hold a different mount
 			states[m.Target] = inProgress(m.Target, "not mounted yet")
+		case waitsForPod:
+			states[m.Target] = v1alpha1.MountStatus{Target: m.Target, Reason: v1alpha1.ReasonPodNotReady, Message: podProblem(pod)}
 		case !upToDate:
 			states[m.Target] = inProgress(m.Target, r.describeWait(pod, m))
 		default:
-			states[m.Target] = checkSize(reportedState(m.Target, status, discards), m.spec.requestedSize())
+			states[m.Target] = checkSize(reported, m.spec.requestedSize())
 		}
 	}
 

@@ -372,5 +372,7 @@ func stripPod(p *corev1.Pod, names grant.Names) {
 	p.Finalizers = nil
 	p.ManagedFields = nil
 	p.Spec = holders.TenantSpec(p, names)
+	problem := podinfo.Problem(p.Status)
 	p.Status = podinfo.StripStatus(p.Status)
+	p.Status.Message = problem // for the status of MountBindings
 }

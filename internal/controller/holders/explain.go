@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // This file turns what the API server, the scheduler and kubelet report into a message with a remedy. They give most
@@ -114,7 +115,7 @@ func (c *reconciliation) explainPending(ctx context.Context, h *corev1.Pod, clai
 	if h.Spec.NodeName == "" {
 		return c.explainUnscheduled(h, claim)
 	}
-	if waiting := containerState(h).Waiting; waiting != nil && !slices.Contains([]string{"", "ContainerCreating", "PodInitializing"}, waiting.Reason) {
+	if waiting := containerState(h).Waiting; waiting != nil && !podinfo.IsStarting(waiting) {
 		return c.explainWaiting(h, waiting)
 	}
 	if condition(h, corev1.PodReadyToStartContainers).Status == corev1.ConditionTrue { // the events below are outdated
@@ -195,19 +196,16 @@ func (c *reconciliation) explainUnbound(claim *corev1.PersistentVolumeClaim) obs
 // cannotPull starts the message of every failed pull.
 const cannotPull = "kubelet cannot pull "
 
-// pullBackOff matches what kubelet puts before the last pull's error while it backs off.
-var pullBackOff = regexp.MustCompile(`^Back-off pulling image "[^"]*"(: \w+: )?`)
-
 func (c *reconciliation) explainWaiting(h *corev1.Pod, waiting *corev1.ContainerStateWaiting) obstacle {
-	pullReasons := []string{"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ImageInspectError", "RegistryUnavailable", "SignatureValidationFailed"}
-	if !slices.Contains(pullReasons, waiting.Reason) {
+	cause, isPull := podinfo.PullError(waiting)
+	if !isPull {
 		remedy := "check the node's container runtime"
 		if c.key.Kind == grant.KindImage {
 			remedy = needsImageVolumes
 		}
 		return failed("kubelet cannot start the holder's container: %s; %s", quote(waiting.Reason, waiting.Message), remedy)
 	}
-	cause := quote(pullBackOff.ReplaceAllString(waiting.Message, ""))
+	cause = quote(cause)
 	if cause == "" && strings.HasPrefix(c.pending.Message, cannotPull) { // an older kubelet does not repeat the error
 		return c.pending
 	}
@@ -274,9 +272,6 @@ func isNewer(a, b *corev1.Event) bool {
 	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp.Time), strings.Compare(a.Name, b.Name)) > 0
 }
 
-// maxQuote limits the text of another component in a message, in characters.
-const maxQuote = 500
-
 // Every change of a message is a write to the tenant and a retry by the agent, so what differs between
 // attempts is removed (noise) or replaced with an ellipsis (identifiers).
 var (
@@ -299,19 +294,10 @@ func quote(parts ...string) string {
 		}
 		return "…"
 	})
-	oneLine := strings.Join(strings.Fields(text), " ")
-	return truncate(strings.Trim(oneLine, ".,; "))
+	return podinfo.Quote(text)
 }
 
 // schedulerReason returns the part of the scheduler's message that is about the holder's node.
 func schedulerReason(message string) string {
 	return strings.TrimPrefix(quote(schedulerNoise.ReplaceAllString(message, "")), "1 ")
-}
-
-// truncate removes the middle of a long text: the cause of a wrapped error is at its end.
-func truncate(text string) string {
-	if runes := []rune(text); len(runes) > maxQuote {
-		return string(runes[:maxQuote/2]) + "…" + string(runes[len(runes)-maxQuote/2:])
-	}
-	return text
 }

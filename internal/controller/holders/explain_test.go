@@ -8,6 +8,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 func TestQuotesOmitWhatDiffersBetweenAttempts(t *testing.T) {
@@ -23,7 +24,7 @@ func TestQuotesOmitWhatDiffersBetweenAttempts(t *testing.T) {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
 	}
-	if got := quote(strings.Repeat("x ", 5000) + "cause"); len(got) > 2*maxQuote || !strings.HasSuffix(got, "cause") {
+	if got := quote(strings.Repeat("x ", 5000) + "cause"); len(got) > 2*podinfo.MaxQuote || !strings.HasSuffix(got, "cause") {
 		t.Errorf("a long text becomes %q", got)
 	}
 }

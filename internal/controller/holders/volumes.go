@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -161,7 +162,7 @@ func (c *reconciliation) checkAffinity(ctx context.Context, volume *corev1.Persi
 		return obstacle{}, nil
 	}
 	return refused("the claim %s is only available on nodes with %s, and the Pod is on %s: use a Pod on such a node",
-		c.key.Name, truncate(describeSelector(required)), node.Name), nil
+		c.key.Name, podinfo.Quote(describeSelector(required)), node.Name), nil
 }
 
 func describeSelector(selector *corev1.NodeSelector) string {

@@ -12,7 +12,7 @@ from datetime import datetime
 
 from ._api import find_condition, ready_condition
 from ._errors import mount_error
-from ._types import Json, Loss
+from ._types import Claim, Json, Loss
 
 # What the branches and tags were resolved to: {TARGET: {"URL REF": {"commit": ..., "branch": ...}}}.
 COMMITS_ANNOTATION = "mounts.datalayer.io/commits"
@@ -84,6 +84,12 @@ class Binding:
 
     def with_state(self, *states: str) -> list[Json]:
         return [status for target in self.entries if (status := self.status(target))["state"] in states]
+
+    def claim_without_running_pod(self) -> Claim | None:
+        """Returns the claim for whose Pod this waits. A plain Pod may be failing only for lack of these mounts."""
+        name = self.object["spec"]["pods"].get("sandboxClaim")
+        waits_for_pod = self.condition["reason"] in ("PodNotReady", "NoPods")
+        return Claim(name, self.object["metadata"]["namespace"]) if name and waits_for_pod else None
 
     def workspaces(self, targets: Collection[str]) -> dict[str, str]:
         """Returns the names of the workspaces at these targets."""

@@ -25,13 +25,14 @@ from ._bindings import (
     template_of,
 )
 from ._copies import unmounted_copies
-from ._errors import ApiError, GitError, NodeMountsError, check_types, invalid_argument, mount_error, timeout_error
+from ._errors import ApiError, GitError, NodeMountsError, check_types, invalid_argument, mount_error, plain_text, timeout_error
 from ._export import Export
 from ._history import History
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._object_names import qualified
+from ._pods import POLL_INTERVAL, find_problem, raise_problem
 from ._reasons import Reason
-from ._retained import Retained
+from ._retained import Retained, is_of_other_service
 from ._scope import (
     OWNER_LABEL,
     Scope,
@@ -45,7 +46,7 @@ from ._scope import (
     reference,
 )
 from ._snapshots import Snapshots
-from ._types import Checkpoint, Copy, Destination, Json, Loss, Progress, Snapshot
+from ._types import Checkpoint, Claim, Copy, MountStatus, Status, Destination, Json, Loss, Progress, Snapshot
 from ._users import Users
 from ._workspaces import Workspaces, warn_of_problems
 from ._writes import Races, is_pending, naming_arguments, raise_unless_ready, suffixed_name
@@ -262,8 +263,12 @@ class Operations:
             failed = failures(b)
             return bool(failed) and may_clear(failed[0])
 
+        def has_result(b: Binding) -> bool:
+            return bool(failures(b)) or not b.with_state("Pending")
+
         while True:
-            binding = await self._watch(binding, lambda b: bool(failures(b)) or not b.with_state("Pending"))
+            binding = await self._watch(binding, lambda b: has_result(b) or bool(b.claim_without_running_pod()))
+            binding = await self._watch(binding, has_result, POLL_INTERVAL)
             binding = await self._watch(binding, lambda b: not is_retrying(b), FAILURE_GRACE_PERIOD)
             if failed := failures(binding):
                 error = mount_error(*_details(failed[0]))
@@ -274,6 +279,8 @@ class Operations:
                 raise error
             if not (pending := binding.with_state("Pending")):
                 return binding
+            if claim := binding.claim_without_running_pod():
+                await raise_problem(self.api, claim, is_overdue=False)
             if time.monotonic() >= self.api.deadline:
                 raise timeout_error(*_details(pending[0]))
 
@@ -377,6 +384,18 @@ class Operations:
                 return
             binding = Binding(await self.api.get(BINDINGS, binding.object["metadata"]["namespace"], binding.name))
 
+    async def status(self, of: Destination, user: str | None) -> Status:
+        scope = await self._scope(of, user, "of")
+        is_own = is_same_author if user is None else is_same_user
+        mounts = []
+        for o in await list_bindings(self.api, scope) + await list_related_bindings(self.api, scope):
+            if is_own(o["spec"], scope.access) and not is_of_other_service(o["spec"], self.policy):
+                binding = Binding(o)
+                for s in map(binding.status, binding.targets()):
+                    mounts.append(MountStatus(s["target"], s["state"], s["reason"], plain_text(s.get("message", ""))))
+        pod, problem = await find_problem(self.api, scope.destination)
+        return Status(pod, str(problem) if problem else None, tuple(sorted(mounts, key=lambda mount: mount.target)))
+
     async def copies(self, of: Destination, user: str | None) -> list[Copy]:
         return await self._copies(await self._scope(of, user, "of"))
 
@@ -453,7 +472,8 @@ class Operations:
         """Waits until the statuses show the mounted copies, which they omit while any mount of the Pod changes."""
 
         def changing(b: Binding) -> list[Json]:
-            return [s for s in b.with_state("Pending") if s["reason"] in ("InProgress", "WaitingForController")]
+            reasons = ("InProgress", "WaitingForController", "PodNotReady")
+            return [s for s in b.with_state("Pending") if s["reason"] in reasons]
 
         bindings = [await self._watch(binding, lambda b: not changing(b)) for binding in await self._bindings(scope)]
         for binding in bindings:

@@ -31,6 +31,7 @@ from ._types import (
     RetainedData,
     Rewound,
     Snapshot,
+    Status,
     WorkspaceStatus,
 )
 from ._workspaces import log_progress
@@ -71,6 +72,10 @@ class Client:
         For a workspace, it waits until the final save is stored.
         """
         return run_blocking(self._call(timeout).unmount(of, targets, user))
+
+    def status(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> Status:
+        """Returns the state of a Pod or a sandbox, and of its mounts, without waiting for either."""
+        return run_blocking(self._call(timeout).status(of, user))
 
     def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
         """Returns the user's writable copies: the unmounted ones, and those that a client has mounted."""

@@ -184,6 +184,27 @@ Output = str | PathLike[str] | Writable
 
 
 @dataclass(frozen=True)
+class MountStatus:
+    """One requested mount. docs/reference/reasons.md lists the states and the reasons."""
+
+    target: str
+    state: str
+    reason: str
+    message: str
+
+
+@dataclass(frozen=True)
+class Status:
+    """The state of a Pod or a sandbox."""
+
+    pod: str | None
+    """The Pod's name, or None while a claim has no Pod."""
+    problem: str | None
+    """Explains to people why the Pod is not ready, and what to do."""
+    mounts: tuple[MountStatus, ...]
+
+
+@dataclass(frozen=True)
 class Copy:
     """A writable copy. It keeps its changes, mounted or not, until it is discarded or its Pod ends."""
 

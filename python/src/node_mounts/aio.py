@@ -28,6 +28,7 @@ from ._types import (
     RetainedData,
     Rewound,
     Snapshot,
+    Status,
     WorkspaceStatus,
 )
 from ._workspaces import log_progress
@@ -55,6 +56,9 @@ class AsyncClient:
 
     async def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
         return await self._call(timeout).unmount(of, targets, user)
+
+    async def status(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> Status:
+        return await self._call(timeout).status(of, user)
 
     async def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
         return await self._call(timeout).copies(of, user)

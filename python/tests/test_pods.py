@@ -1,0 +1,71 @@
+"""What a user learns about a Pod that does not run, from Python, the MountBinding and the CLI."""
+
+import subprocess
+
+import pytest
+import yaml
+from cluster import NAMESPACE, REPOSITORY, Cluster, Json, required, until
+from test_client import add_claim
+
+from node_mounts import Claim, Client, Empty, MountError, MountStatus, Status
+from node_mounts._pods import MAX_QUOTE, pod_problem
+
+CASES = yaml.safe_load((REPOSITORY / "internal/k8s/podinfo/testdata/problems.yaml").read_text())
+CRASH_LOOP, *_, EVICTED = (case for case in CASES if case.get("lasting"))
+
+
+def pod_with(status: Json, *command: str) -> Json:
+    return {"metadata": {}, "spec": {"containers": [{"name": "main", "command": list(command)}]}, "status": status}
+
+
+def cli(cluster: Cluster, *arguments: str) -> str:
+    command = [required("NODE_MOUNTS_CLI"), *arguments, "--kubeconfig", cluster.kubeconfig_of("service")]
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_python_names_the_same_causes_as_go(case: Json) -> None:
+    problem = pod_problem(pod_with(case["status"]))
+    assert (problem and str(problem)) == case.get("problem")
+    assert bool(problem and problem.is_lasting) == case.get("lasting", False)
+
+
+def test_only_the_launchers_last_error_is_quoted() -> None:
+    def problem(message: str) -> str:
+        status = {"containerStatuses": [{"name": "main", "state": {"terminated": {"exitCode": 2, "message": message}}}]}
+        return str(pod_problem(pod_with(status, "/opt/node-mounts-sandbox", "runtime", "start")))
+
+    assert problem("error: SECRET\nerror: no\x1b key\nhint: add one\n").endswith("status 2 (no key); add one")
+    assert "SECRET" not in problem("sandboxd-token:SECRET")
+    assert len(problem("error: " + "x" * 4000)) < 2 * MAX_QUOTE
+
+
+@pytest.mark.parametrize(
+    ("either", "case", "reason"),
+    [("sync", CRASH_LOOP, "PodNotReady"), ("async", EVICTED, "NoPods")],
+    indirect=["either"],
+)
+def test_a_failed_sandbox_names_its_cause_everywhere(served: Cluster, either: Client, case: Json, reason: str) -> None:
+    metadata, owner = add_claim(served)
+    name, problem = metadata["name"], case["problem"]
+    claim = Claim(name, NAMESPACE)
+    assert "has no Pod" in str(either.status(claim).problem)
+    assert "has no Pod" in cli(served, "status", name)
+    pod = served.add_pod(name=name, labels={"agents.x-k8s.io/claim-uid": metadata["uid"]}, ownerReferences=[owner])
+    pod["status"] |= case["status"]
+    served.call("PUT", f"/api/v1/namespaces/{NAMESPACE}/pods/{name}/status", pod)
+
+    with pytest.raises(MountError) as failure:
+        either.mount(claim, Empty("work"), user="ada")
+    assert (failure.value.reason, failure.value.message) == ("PodFailed", f"{name}: {problem.partition(';')[0]}")
+    until(lambda: problem in served.objects()[0]["status"]["conditions"][0]["message"])
+    message = f"{name}: {problem}" if reason == "NoPods" else problem
+    assert either.status(claim) == Status(name, problem, (MountStatus("work", "Pending", reason, message),))
+    assert either.status(claim, user="grace").mounts == ()
+    assert problem in cli(served, "status", f"sandboxclaim/{name}", "--no-agents")
+
+
+def test_the_cli_shows_no_pod_that_the_claim_does_not_own(served: Cluster) -> None:
+    claim, _ = add_claim(served)
+    served.add_pod(name=claim["name"])
+    assert "has no Pod" in cli(served, "status", f"sandboxclaim.extensions.agents.x-k8s.io/{claim['name']}")
