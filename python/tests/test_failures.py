@@ -4,8 +4,8 @@ import json
 import pickle
 import re
 import secrets
-import subprocess
 import socket
+import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -16,7 +16,7 @@ from typing import Any, get_args
 
 import pytest
 from agent import Agent, read_head, workspace_directory
-from cluster import required, GUIDE, NAMESPACE, Cluster, adas, until
+from cluster import GUIDE, NAMESPACE, Cluster, adas, required, until
 from kubernetes import config
 from repository import URL, Repository
 from test_client import APP, BROKEN, HOME, KEYS, NOTES, WORK
@@ -399,8 +399,8 @@ def test_the_guide_lists_exactly_the_failures_that_are_tested() -> None:
 
 
 def test_every_reason_has_a_remedy_and_an_unknown_one_asks_for_an_upgrade() -> None:
-    failures: list[Any] = [reason for reason, state in STATES.items() if state == "Failed"]
-    assert [reason for reason in [*failures, "New"] if "Upgrade" in mount_error(reason, "").remedy] == ["New"]
+    failures: list[Any] = [reason for reason, state in STATES.items() if state == "Failed"] + ["New"]
+    assert [reason for reason in failures if "Upgrade" in mount_error(reason, "").remedy] == ["New"]
 
 
 def test_the_cli_explains_every_reason() -> None:

@@ -51,7 +51,6 @@ from ._types import (
     Listing,
     Loss,
     MountStatus,
-    Status,
     PatchSummary,
     Pod,
     Process,
@@ -61,6 +60,7 @@ from ._types import (
     Rewound,
     Sandbox,
     Snapshot,
+    Status,
     WorkspaceStatus,
 )
 

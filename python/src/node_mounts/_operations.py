@@ -25,7 +25,16 @@ from ._bindings import (
     template_of,
 )
 from ._copies import unmounted_copies
-from ._errors import ApiError, GitError, NodeMountsError, check_types, invalid_argument, mount_error, plain_text, timeout_error
+from ._errors import (
+    ApiError,
+    GitError,
+    NodeMountsError,
+    check_types,
+    invalid_argument,
+    mount_error,
+    plain_text,
+    timeout_error,
+)
 from ._export import Export
 from ._history import History
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
@@ -46,7 +55,7 @@ from ._scope import (
     reference,
 )
 from ._snapshots import Snapshots
-from ._types import Checkpoint, Claim, Copy, MountStatus, Status, Destination, Json, Loss, Progress, Snapshot
+from ._types import Checkpoint, Copy, Destination, Json, Loss, MountStatus, Progress, Snapshot, Status
 from ._users import Users
 from ._workspaces import Workspaces, warn_of_problems
 from ._writes import Races, is_pending, naming_arguments, raise_unless_ready, suffixed_name

@@ -119,7 +119,7 @@ class Workspaces:
     async def wait(self, o: Json, done: Callable[[Json], bool], what: str) -> Json:
         """Returns the first version that `done` accepts. `what` is what that waits for, such as "the save"."""
         name = o["metadata"]["name"]
-        waiting = {"reason": "InProgress", "message": f"waiting for {what}"}
+        waiting: Json = {"reason": "InProgress", "message": f"waiting for {what}"}
 
         def observe(o: Json) -> bool:
             if done(o):
