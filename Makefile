@@ -268,7 +268,7 @@ check-harbor: wheel $(HARBOR)/bin/harbor ## check the types and the requirements
 # The files of the workspace in `make bench BENCH=SDK`.
 SDK_PACKAGES := $(CACHE)/sdk-packages-$(shell $(SHA256) test/e2e/testdata/sdk/packages.txt | cut -c1-12)
 e2e: export NODE_MOUNTS_SDK_PACKAGES = $(SDK_PACKAGES)
-e2e: $(if $(findstring SDKsCalls,$(E2E)),$(SDK_PACKAGES)/lib.tar)
+e2e: $(if $(findstring SDKsCalls,$(E2E))$(findstring WakesAre,$(E2E)),$(SDK_PACKAGES)/lib.tar)
 $(SDK_PACKAGES)/lib.tar: | $(PYTHON_DEPS)/installed
 	@echo "installing the benchmark's Python packages (once; cached in $(@D))"
 	@rm -rf $(@D)
@@ -385,7 +385,7 @@ docs: ## generate docs/reference/ from the code
 BENCH ?= All
 bench: $(if $(filter Draw,$(BENCH)),,$(MINIO)/installed) ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
 ifeq ($(BENCH),All)
-	for part in Scale Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Forks RoundTrips StoreReads Burst Node SDK Root Holders; do $(MAKE) bench BENCH=$$part || exit; done
+	for part in Scale Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Forks RoundTrips StoreReads Burst Node SDK Wake Root Holders; do $(MAKE) bench BENCH=$$part || exit; done
 else ifeq ($(BENCH),Draw)
 	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
 else ifeq ($(BENCH),Node)
@@ -400,6 +400,8 @@ else ifeq ($(BENCH),Claims)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad/claims"
 else ifeq ($(BENCH),SDK)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestTheSDKsCallsAreMeasured"
+else ifeq ($(BENCH),Wake)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestWakesAreMeasured"
 else ifeq ($(BENCH),Root)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestRootsAreMeasured"
 else ifeq ($(BENCH),Holders)

@@ -22,6 +22,7 @@ func sandboxReasons() []pythonReason {
 	return []pythonReason{
 		{"PodFailed", "The sandbox's Pod cannot run, and waiting will not help. The message names the cause.", "Remove that cause, which is usually in the pool's template, and repeat the call."},
 		{"CommandTimeout", "The command has not ended within its timeout, and was killed. Its output is lost.", "Pass a longer timeout=, or use commands.start() for a long command or a server."},
+		{"CommandInterrupted", "The sandbox's container or the connection was lost while a command ran. The command is not repeated.", "Check what the command has done before you repeat it. instance_id() shows whether the processes are gone."},
 		{"NotMounted", "Another client has unmounted one of the sandbox's mounts, so no command runs.", "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount()."},
 		{"WorkdirUnusable", "No shell can start in the sandbox's workdir.", "Check that the image has /bin/sh, and that a pool for roots gets a Root among its mounts. If a command has broken a root, rewind it. Otherwise call terminate() and create_sandbox(), which keeps the workspaces, except for temporary ones."},
 		{"RootUnusable", "The pool is not one for roots, or the root cannot run commands.", "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind()."},

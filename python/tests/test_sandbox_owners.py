@@ -1,7 +1,5 @@
 """Two services may mean different people by "ada", so neither takes the other's sandboxes or mounts for its own."""
 
-import threading
-
 import pytest
 from cluster import NAMESPACE, Cluster, Json
 from test_client import add_claim
@@ -18,13 +16,13 @@ def add_adas_claim(cluster: Cluster, policy: str) -> Json:
     metadata, _ = add_claim(cluster)
     path = f"/apis/extensions.agents.x-k8s.io/v1beta1/namespaces/{NAMESPACE}/sandboxclaims/{metadata['name']}"
     claim = cluster.call("GET", path)
-    claim["metadata"]["labels"] = Request("pool", NAMESPACE, "ada", (), None, 30, {}).labels(policy)
+    claim["metadata"]["labels"] = Request(namespace=NAMESPACE, user="ada", spec={}).all_labels(policy)
     return cluster.call("PUT", path, claim | {"spec": {"warmPoolRef": {"name": "pool"}}})
 
 
 def open_as_ada(client: Client, claim: Json) -> Session:
-    claims = Claims(None, threading.Lock, client._call, user=None, mounts=(), lifetime=60, token_key=None)
-    return run_blocking(claims._open(claim["metadata"]["name"], NAMESPACE, "ada", 30))
+    claims = Claims(None, client._call, user=None, mounts=(), lifetime=60, idle_timeout=None, token_key=None)
+    return run_blocking(claims._find(claim["metadata"]["name"], NAMESPACE, "ada", 30))
 
 
 def test_the_sandbox_of_another_services_user_is_refused(served: Cluster, mounts: Client) -> None:

@@ -67,6 +67,49 @@ type sdkCosts struct {
 //soak:only load
 func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	r := newReport("agent-sandbox's SDK", "make bench BENCH=SDK")
+	var costs sdkCosts
+	measureSDK(t, "call_costs.py", &costs)
+	costs.reportCalls(r)
+	costs.reportRatios(r)
+	t.Logf("\n%s", r)
+	r.write(t, "sdk", "agent-sandbox's SDK, on a real node")
+}
+
+// wakeTimes is the output of testdata/sdk/wake_times.py.
+type wakeTimes struct {
+	Files                       int
+	SameNode, OtherNode, Resume callCosts
+}
+
+// TestWakesAreMeasured is `make bench BENCH=Wake`.
+//
+//soak:only load
+func TestWakesAreMeasured(t *testing.T) {
+	r := newReport("Waking a sandbox", "make bench BENCH=Wake")
+	var times wakeTimes
+	measureSDK(t, "wake_times.py", &times)
+	r.printf(`
+From a command to [a sleeping sandbox](tasks/sandbox-sdk.md#sleep-and-wake) until its output, with a key and a workspace
+of %d files in MinIO at %d ms per request. agent-sandbox's resume starts a Pod of plain sandboxd, whose image is on the
+node, and which has no volume to attach and no files. Times are medians in milliseconds (minimum to maximum).
+`, times.Files, bucketLatency.Milliseconds())
+	r.table("Call", "runs", "took", "times as fast as the resume")
+	row := func(call string, costs callCosts, target string) {
+		ratio := float64(median(times.Resume.Took)) / float64(median(costs.Took))
+		r.row(call, len(costs.Took), spread(costs.Took), fmt.Sprintf("%.1f%s", ratio, target))
+	}
+	row("**wake on the same node**", times.SameNode, " (target: 3)")
+	row("wake on a node that has never had the workspace", times.OtherNode, "")
+	row("agent-sandbox's resume", times.Resume, "")
+	r.compare("From a command to a sleeping sandbox until its output", medianBar("agent-sandbox's resume", times.Resume.Took),
+		medianBar("wake on the same node", times.SameNode.Took), medianBar("wake on another node", times.OtherNode.Took))
+	t.Logf("\n%s", r)
+	r.write(t, "wake", "Waking a sandbox, on real nodes")
+}
+
+// measureSDK runs a program of testdata/sdk on two nodes, and decodes its output into result.
+func measureSDK(t *testing.T, program string, result any) {
+	t.Helper()
 	w := newSDKWorld(t)
 	second := w.addNode(t)
 	provision(t, w.Node)
@@ -75,15 +118,10 @@ func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	w.startPool(t, "assistants-elsewhere", selectNode(second.Node))
 	w.service.env = append(w.service.env, "BENCHMARK_URL="+w.serveBenchmark(t))
 
-	var costs sdkCosts
-	out := w.python(t, "assistants", "call_costs.py")
-	if err := json.Unmarshal([]byte(out), &costs); err != nil {
+	out := w.python(t, "assistants", program)
+	if err := json.Unmarshal([]byte(out), result); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	costs.reportCalls(r)
-	costs.reportRatios(r)
-	t.Logf("\n%s", r)
-	r.write(t, "sdk", "agent-sandbox's SDK, on a real node")
 }
 
 // serveBenchmark serves the bucket's traffic so far to the benchmark, and the packages to its sandboxes. It returns the URL.

@@ -8,7 +8,7 @@ import json
 import math
 import re
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
@@ -18,6 +18,7 @@ from ._reasons import REMEDIES
 from ._types import Json
 
 T = TypeVar("T")
+Repeated = Callable[[], Coroutine[Any, Any, bool]]
 
 REQUEST_TIMEOUT = 10
 RETRY_INTERVAL = 0.5
@@ -74,6 +75,9 @@ class Transport(Protocol):
 
     async def blocking(self, function: Callable[[], T]) -> T:
         """Calls a function that blocks."""
+
+    def repeat(self, seconds: float, work: Repeated) -> Callable[[], object]:
+        """Calls `work` in the background at this interval, until it returns False or any thread calls the result."""
 
 
 def with_headers(api_client: Any, headers: dict[str, str] | None) -> Any:
@@ -205,9 +209,10 @@ class Api:
         patch = {"metadata": metadata | {"resourceVersion": old["resourceVersion"]}, "spec": spec}
         return await self._custom("patch", resource, old["namespace"], old["name"], patch)
 
-    async def update_metadata(self, resource: Resource, o: Json, metadata: Json) -> None:
+    async def update_metadata(self, resource: Resource, o: Json, metadata: Json) -> Json:
         """Applies a JSON merge patch to the metadata. A uid or a resourceVersion in it is a precondition."""
-        await self._custom("patch", resource, o["metadata"]["namespace"], o["metadata"]["name"], {"metadata": metadata})
+        old = o["metadata"]
+        return await self._custom("patch", resource, old["namespace"], old["name"], {"metadata": metadata})
 
     async def delete(self, resource: Resource, o: Json, same: str = "uid") -> bool:
         """Deletes the object if it still exists. Returns False if it has another "uid" or "resourceVersion"."""

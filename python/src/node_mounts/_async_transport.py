@@ -1,13 +1,13 @@
 import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import aiohttp
 from kubernetes_asyncio import client, config
 
-from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, T, response_error, with_headers
+from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, Repeated, T, response_error, with_headers
 from ._errors import api_error
 from ._types import Json
 
@@ -17,6 +17,7 @@ class AsyncTransport:
         self._api_client = api_client
         self._owns_api_client = api_client is None
         self._connecting = asyncio.Lock()
+        self._repeating: set[asyncio.Task[None]] = set()
 
     async def _connect(self) -> client.ApiClient:
         async with self._connecting:
@@ -25,6 +26,8 @@ class AsyncTransport:
             return self._api_client
 
     async def close(self) -> None:
+        for task in self._repeating:
+            task.cancel()
         if self._owns_api_client and self._api_client is not None:
             api_client, self._api_client = self._api_client, None
             await api_client.close()
@@ -70,6 +73,22 @@ class AsyncTransport:
 
     async def blocking(self, function: Callable[[], T]) -> T:
         return await asyncio.to_thread(function)
+
+    def repeat(self, seconds: float, work: Repeated) -> Callable[[], object]:
+        async def run() -> None:
+            while True:
+                await asyncio.sleep(seconds)
+                if not await work():
+                    return
+
+        def stop() -> None:
+            with suppress(RuntimeError):  # the event loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+        task = asyncio.create_task(run())
+        self._repeating.add(task)
+        task.add_done_callback(self._repeating.discard)
+        return stop
 
 
 async def _load_configuration() -> client.Configuration:

@@ -123,7 +123,7 @@ class Binding:
         is_mounted = status.get("state") == "Mounted" or "copyID" in status  # a copy that may not change has failed
         return is_mounted or status.get("reason") in FAILED_IN_PLACE
 
-    def _has_failed(self, target: str) -> bool:
+    def has_failed(self, target: str) -> bool:
         return self.status(target)["state"] == "Failed" and not self.is_in_place(target)
 
     def _is_moved(self, target: str, call: Entries) -> bool:
@@ -149,7 +149,7 @@ class Binding:
             if changes_policy or without_template(call[target]) != without_template(entry):
                 message = "an earlier call has mounted this target with another source, other options or another policy"
                 raise mount_error("TargetTaken", message, target)
-        rest = {target for target in self.entries if not self._has_failed(target)}
+        rest = {target for target in self.entries if not self.has_failed(target)}
         repeats_rest = bool(rest) and rest <= call.keys()
 
         def is_withdrawn(target: str) -> bool:
@@ -162,7 +162,7 @@ class Binding:
     def commits(self) -> Json:
         """Returns the resolved names that must not move: those of mounts in use, and of copies that can return."""
         stored = json.loads(self.object["metadata"].get("annotations", {}).get(COMMITS_ANNOTATION, "{}"))
-        used = {target for target in self.targets() if not self._has_failed(target)}
+        used = {target for target in self.targets() if not self.has_failed(target)}
         used |= {unmounted["target"] for unmounted in self.unmounted_copies}
         return {target: names for target, names in stored.items() if target in used or not self.is_current}
 

@@ -1,6 +1,8 @@
 """Derives the names of the workspaces and snapshots of a service's users, as docs/reference/object-names.md defines."""
 
 import hashlib
+import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Self
@@ -52,6 +54,16 @@ class Names:
         prefix = self.to_object("")
         is_own = name.startswith(prefix) if self.user else not name.startswith(_PREFIX)
         return str(name.removeprefix(prefix)) if is_own else ObjectName(name)
+
+    def to_claim(self, workspace: str) -> str:
+        """Returns the name of this user's SandboxClaim whose workdir is the workspace."""
+        identity = json.dumps([self.policy, self.user, self.to_object(workspace)])
+        return "workspace-" + hashlib.sha256(identity.encode()).hexdigest()[:32]
+
+
+def is_claim_of_workspace(name: str) -> bool:
+    """Reports whether a name is a result of `Names.to_claim`."""
+    return bool(re.fullmatch("workspace-[0-9a-f]{32}", name))
 
 
 def qualified(namespace: str, name: str) -> str:

@@ -132,7 +132,7 @@ class Operations:
         losses: dict[str, Loss] = {}
         for binding in written:
             stale = {target for target, entry in binding.entries.items() if intent_of(entry) in failed}
-            binding = await self._until_mounted(binding, call, stale)
+            binding = await self.until_mounted(binding, call, stale)
             if binding.workspaces(targets):
                 self._report_creations(binding, before)
                 losses |= binding.losses(targets)
@@ -254,7 +254,7 @@ class Operations:
         metadata = metadata | _metadata(scope, name) | {"labels": {OWNER_LABEL: scope.owner["uid"]}}
         return await self.api.create(BINDINGS, metadata, spec)
 
-    async def _until_mounted(self, binding: Binding, call: Entries, stale: Collection[str] = ()) -> Binding:
+    async def until_mounted(self, binding: Binding, call: Entries, stale: Collection[str] = ()) -> Binding:
         """Waits for a whole request, including the mounts of earlier calls."""
         own = {target: intent_of(call[target]) for target in binding.entries if target in call}
 
@@ -445,7 +445,7 @@ class Operations:
         old = owners[0].statuses[target]["copyID"]
         await self._discard(scope, [old])
         binding = await self._watch(owners[0], lambda b: b.statuses.get(target, {}).get("copyID") != old)
-        await self._until_mounted(binding, {target: owners[0].entries[target]})
+        await self.until_mounted(binding, {target: owners[0].entries[target]})
 
     async def _refuse_workspaces(self, scope: Scope, targets: Sequence[str], argument: str) -> None:
         for binding in await self._bindings(scope):

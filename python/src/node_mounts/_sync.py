@@ -1,4 +1,5 @@
 import json
+import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
@@ -10,7 +11,7 @@ from typing import Any, Self
 import urllib3
 from kubernetes import client, config
 
-from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, T, response_error, with_headers
+from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, Repeated, T, response_error, with_headers
 from ._errors import NodeMountsError, api_error
 from ._export import MAX_READ_BYTES
 from ._mounts import Mount
@@ -235,7 +236,7 @@ class Client:
     def delete_workspace(
         self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
     ) -> None:
-        """Deletes a workspace, if it exists. That waits until no Pod has it.
+        """Deletes a workspace, if it exists, and ends the sandbox whose workdir it is. It waits for any other Pod.
 
         Its files are purged at once. With `retain`, they are retained for some days, as after kubectl delete.
         While it has forks, a purge raises CheckpointPinnedError.
@@ -465,3 +466,14 @@ class _Transport:
 
     async def blocking(self, function: Callable[[], T]) -> T:
         return function()
+
+    def repeat(self, seconds: float, work: Repeated) -> Callable[[], object]:
+        stopped = threading.Event()
+
+        def run() -> None:
+            while not stopped.wait(seconds):
+                if not run_blocking(work()):
+                    return
+
+        threading.Thread(target=run, name="node-mounts", daemon=True).start()
+        return stopped.set

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 
 from kubernetes.utils import parse_quantity
 
-from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
+from ._api import CLAIMS, RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
 from ._bindings import needs_existing_workspace
 from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, plain_text, timeout_error
 from ._mounts import Workspace
@@ -190,11 +190,21 @@ class Workspaces:
             await refuse_while_forked(self._api, namespace, name, o["status"].get("forks", ()))
         deletion = Deletion(self._api, WORKSPACES, o)
         await (deletion.retaining() if retain else deletion.purging())
+        await self._end_sandbox_of(o)
         if not (o := await until_deleted(self._api, WORKSPACES, o)):
             return
         if "podName" in o["status"]:
             raise timeout_error("Terminating", f"the Pod {o['status']['podName']} still has {workspace}")
         raise timeout_error("InProgress", f"the files of {workspace} are not purged yet")
+
+    async def _end_sandbox_of(self, o: Json) -> None:
+        """Follows the Workspace's deletion, after which its sandbox cannot wake."""
+        name = Names.of(o["spec"]).to_claim(ObjectName(o["metadata"]["name"]))
+        try:
+            await self._api.delete(CLAIMS, await self._api.get(CLAIMS, o["metadata"]["namespace"], name))
+        except ApiError as error:
+            if error.reason not in ("NotFound", "NotInstalled", "Forbidden"):  # not every caller uses agent-sandbox
+                raise
 
     async def get(self, workspace: str, user: str | None = None) -> Json:
         name, namespace = split_name(workspace, self._namespace, "workspace")

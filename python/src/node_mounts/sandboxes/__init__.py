@@ -1,7 +1,8 @@
 """The clients of k8s-agent-sandbox, with mounts. They need the extra `sandboxes`.
 
 _sync and _async subclass the SDK, and only pass the calls on. The rest is written once, as coroutines (see _api):
-_claims creates and finds sandboxes, _session has the claim and the mounts of one, and _runtime runs its commands.
+_claims has the calls of a client, and _opening gets a claim with its mounts. _session has the mounts and the sleep of
+one sandbox, _lease postpones the expiry of its claim, and _runtime runs its commands.
 _rewind rewinds its workspaces, _root checks its root, and _temporary deletes the workspaces that end with it.
 """
 

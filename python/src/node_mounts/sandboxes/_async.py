@@ -1,22 +1,31 @@
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+import weakref
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, overload
 
-from k8s_agent_sandbox.async_connector import AsyncSandboxConnector
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox as SdkSandbox
 from k8s_agent_sandbox.async_sandbox_client import AsyncSandboxClient as SdkClient
+from k8s_agent_sandbox.commands._process_handle import AsyncProcessHandle
 from k8s_agent_sandbox.commands.async_command_executor import AsyncCommandExecutor
-from k8s_agent_sandbox.models import ExecutionResult, PtySize, SandboxConnectionConfig
+from k8s_agent_sandbox.models import ExecutionResult, ProcessEvent, PtySize, SandboxConnectionConfig
 
 from .._mounts import Mount
 from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ..aio import AsyncClient
-from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
+from ._claims import END_TIMEOUT, Claims
+from ._request import DEFAULT_LIFETIME
 from ._root import check_root
 from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
+
+
+def _close_soon(loop: asyncio.AbstractEventLoop, runtime: Runtime) -> None:
+    """The garbage collector calls this, in any thread."""
+    with suppress(RuntimeError):  # the event loop is closed
+        loop.call_soon_threadsafe(lambda: loop.create_task(runtime.close()))
 
 
 class _Connector:
@@ -24,6 +33,7 @@ class _Connector:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
+        weakref.finalize(self, _close_soon, asyncio.get_running_loop(), runtime)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._runtime.connector, name)
@@ -33,7 +43,43 @@ class _Connector:
         return await self._runtime.connector.connect()
 
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        return await self._runtime.send_request(method, endpoint, *args, **options)
+        response = await self._runtime.send_request(method, endpoint, *args, **options)
+        if options.get("stream"):  # the download continues until the SDK closes the response
+            release, close = self._runtime.session.lease.hold(), response.aclose
+
+            async def release_and_close() -> None:
+                release()
+                await close()
+
+            response.aclose = release_and_close
+        return response
+
+    async def close(self) -> None:
+        await self._runtime.close()
+
+
+class _Process(AsyncProcessHandle):
+    """Like that of _sync."""
+
+    def __init__(self, started: AsyncProcessHandle, commands: "_Commands") -> None:
+        vars(self).update(vars(started))
+        self._commands = commands  # which keeps the connection open
+        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+
+    async def events(self) -> AsyncIterator[ProcessEvent]:
+        try:
+            async for event in super().events():
+                if event.type == "exit":
+                    self._release()
+                yield event
+        except RuntimeError as error:
+            self._release()
+            await self._commands._runtime.raise_if_interrupted(error)
+            raise
+
+    async def close(self) -> None:
+        self._release()
+        await super().close()
 
 
 class _Commands(AsyncCommandExecutor):
@@ -63,26 +109,38 @@ class _Commands(AsyncCommandExecutor):
         run_as: str | int | None = None,
         pty: PtySize | None = None,
     ) -> Any:
-        return await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
+        started = await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
+        return _Process(started, self)
 
 
 class AsyncSandbox(SdkSandbox):
     """Like `Sandbox`, which documents the methods."""
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        self._runtime = Runtime(self, AsyncSandboxConnector, AsyncCommandExecutor)
-        self._is_bound = False
+    def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
+        self._claims = claims
+        self._session = session
+        super().__init__(session.claim.name, session.sandbox_name, session.claim.namespace, **options)
+        self._runtime = claims.new_runtime(session)
         connector: Any = _Connector(self._runtime)
-        for part in (self, self.files, self.watcher):
+        for part in (self, self._commands, self.files, self.watcher):
             assert part is not None
             part.connector = connector
 
-    def _bind(self, claims: Claims, session: Session) -> None:
-        self._claims = claims
-        self._session = self._runtime.session = session
-        self._runtime.token_key = claims.token_key
-        self._is_bound = True
+    @property
+    def sandbox_id(self) -> str:
+        return self._session.sandbox_name
+
+    @sandbox_id.setter
+    def sandbox_id(self, name: str) -> None:
+        """The SDK's constructor assigns the name that the session has."""
+
+    async def get_pod_name(self) -> str:
+        self._pod_name = None  # the SDK's cache, from before a wake
+        return await super().get_pod_name()
+
+    async def get_sandbox_name_hash(self) -> str | None:
+        self._sandbox_name_hash = None
+        return await super().get_sandbox_name_hash()
 
     @property
     def commands(self) -> _Commands:
@@ -171,18 +229,28 @@ class AsyncSandbox(SdkSandbox):
     async def extend(self, seconds: int, *, timeout: float = 120) -> None:
         await self._session.extend(seconds, timeout)
 
+    async def instance_id(self, *, timeout: float = 120) -> str | None:
+        return await self._session.instance_id(timeout)
+
+    async def suspend(self, *, timeout: float = END_TIMEOUT) -> None:
+        await self._session.suspend(timeout)
+
+    async def resume(self, *, timeout: float = 180) -> None:
+        await self._runtime.resume(timeout)
+
+    async def is_suspended(self, *, timeout: float = 120) -> bool:
+        return await self._session.running_claim(timeout) is None
+
     async def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
-        if self._is_bound and self.claim_name and not await self._session.delete_claim(timeout):
-            self.claim_name = None  # the SDK deletes by name, which is now another claim's
-        await super().terminate()
-        if self._is_bound:
-            await self._session.finish(timeout)
+        await self._claims.terminate(self, timeout)
 
 
 class AsyncSandboxClient(SdkClient[AsyncSandbox]):
     """Like `SandboxClient`, which documents the methods. A canceled create_sandbox releases its claim."""
 
     sandbox_class = AsyncSandbox
+    _plain_class = SdkSandbox
+    _executor_class = AsyncCommandExecutor
 
     def __init__(
         self,
@@ -193,6 +261,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         user: str | None = None,
         mounts: Sequence[Mount] = (),
         shutdown_after_seconds: int = DEFAULT_LIFETIME,
+        idle_timeout: int | None = None,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -201,12 +270,12 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         api_client = self.k8s_helper.injected_api_client
         self._client = AsyncClient(policy=policy, namespace=namespace, api_client=api_client, progress=progress)
         self._claims = Claims(
-            super(),
-            asyncio.Lock,
+            self,
             self._client._call,
             user=user,
             mounts=mounts,
             lifetime=shutdown_after_seconds,
+            idle_timeout=idle_timeout,
             token_key=token_key,
         )
 
@@ -220,11 +289,12 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         user: str | None = None,
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
+        idle_timeout: int | None = None,
         **options: Any,
     ) -> AsyncSandbox:
-        options["labels"] = labels
-        request = self._claims.request(warmpool, namespace, user, mounts, workdir, sandbox_ready_timeout, options)
-        sandbox: AsyncSandbox = await self._claims.create(request)
+        options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
+        creation = self._claims.create(warmpool, namespace, sandbox_ready_timeout, labels, **options)
+        sandbox: AsyncSandbox = await creation
         return sandbox
 
     async def get_sandbox(
@@ -236,8 +306,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         *,
         user: str | None = None,
     ) -> AsyncSandbox:
-        options = {"warmpool_name": warmpool_name}
-        sandbox: AsyncSandbox = await self._claims.get(claim_name, namespace, user, resolve_timeout, options)
+        sandbox: AsyncSandbox = await self._claims.get(claim_name, namespace, user, resolve_timeout, warmpool_name)
         return sandbox
 
     async def list_all_sandboxes(
@@ -249,5 +318,6 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         await self._claims.delete(claim_name, namespace, user)
 
     async def close(self) -> None:
+        await self._claims.close()
         await super().close()
         await self._client.close()

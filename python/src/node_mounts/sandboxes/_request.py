@@ -2,23 +2,33 @@
 
 import hashlib
 import json
+import secrets
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import Any, Self
 
-from .._bindings import Entries, without_template
-from .._errors import invalid_argument
-from .._mounts import Mount
+from k8s_agent_sandbox.pod_metadata import build_pod_metadata
+from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
+
+from .._bindings import Entries
+from .._errors import invalid_argument, mount_error
+from .._mounts import Mount, Workspace, generated_names
+from .._object_names import Names
 from .._types import Json
 from .._users import USER_LABEL, user_digest
+from ._lease import RENEW_TO
 
-# The SDK creates a claim with labels, but with no annotations. A label cannot hold every user's name or target, so
-# these have digests.
+# A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
+DEFAULT_LIFETIME = 8 * 3600
+# The SDK's default of sandbox_ready_timeout.
+READY_TIMEOUT = 180
+
+# A label cannot hold every target, so this contains a digest.
 WORKDIR_LABEL = "mounts.datalayer.io/workdir-digest"
-REQUEST_LABEL = "mounts.datalayer.io/request-digest"
-# A random value for each call. With it, a call that fails finds the claim that it has created, and no other.
-CALL_LABEL = "mounts.datalayer.io/call"
-# On a claim that a root's move has created: the UID of the sandbox's first claim, from which names are generated.
-FIRST_UID_LABEL = "mounts.datalayer.io/first-uid"
+IDLE_LABEL = "mounts.datalayer.io/idle-timeout"
+# A claim has this label until a call has returned its sandbox. The value identifies the call that has created it.
+STARTING_LABEL = "mounts.datalayer.io/starting"
 
 
 def digest(value: object) -> str:
@@ -41,38 +51,123 @@ def default_workdir(entries: Entries) -> str | None:
     return max(reversed(directories), key=rank, default=None)
 
 
-@dataclass(frozen=True)
+def check_seconds(argument: str, seconds: object) -> None:
+    if type(seconds) is not int or seconds <= 0:
+        raise invalid_argument(argument, f"{argument} must be a positive integer")
+
+
+def check_can_sleep(entries: Entries, workdir: str | None, spec: Json) -> None:
+    """Raises an error if the end of a sandbox's Pod and claim would lose the files of a mount or a volume."""
+    for target, entry in entries.items():
+        if is_copy(entry) and "workspace" not in entry:
+            raise mount_error("WorkspaceRequired", "a plain copy is not stored, so sleep would lose it", target)
+    if "workspace" not in entries.get(workdir or "", {}):
+        raise mount_error("WorkspaceRequired", "a sandbox can sleep only if its workdir is a workspace", workdir)
+    if "volumeClaimTemplates" in spec:
+        remedy = "Mount a Workspace or a Volume instead."
+        raise invalid_argument("volume_claim_templates", "sleep would delete the claim's volumes", remedy=remedy)
+
+
+def claim_spec(
+    warmpool: str,
+    lifetime: int,
+    *,
+    volume_claim_templates: list[Json] | None = None,
+    pod_labels: dict[str, str] | None = None,
+    pod_annotations: dict[str, str] | None = None,
+    env: dict[str, str] | None = None,
+    **lifecycle: Any,
+) -> Json:
+    """Returns the spec for these arguments of the SDK's create_sandbox."""
+    if not warmpool:
+        raise invalid_argument("warmpool", "the name of the pool is empty")
+    pod_metadata = build_pod_metadata(pod_labels, pod_annotations)
+    spec = {
+        "warmPoolRef": {"name": warmpool},
+        "lifecycle": construct_sandbox_claim_lifecycle_spec(lifetime, **lifecycle),
+        "volumeClaimTemplates": volume_claim_templates,
+        "additionalPodMetadata": pod_metadata and pod_metadata.model_dump(exclude_none=True),
+        "env": [{"name": name, "value": value} for name, value in (env or {}).items()],
+    }
+    return {key: value for key, value in spec.items() if value}
+
+
+class IfExists(Enum):
+    """What a request does with a claim that already has its name."""
+
+    FAIL = auto()
+    ADOPT = auto()  # add the mounts: the SDK's adopt_existing
+    UPDATE = auto()  # replace the mounts: create_sandbox for a workspace
+    JOIN = auto()  # keep the mounts: a wake
+
+
+@dataclass(frozen=True, kw_only=True)
 class Request:
-    warmpool: str
+    """Times are in seconds."""
+
     namespace: str
     user: str | None
-    mounts: Sequence[Mount]
-    workdir: str | None
-    timeout: float
-    options: Json  # the other arguments of the SDK's create_sandbox
+    spec: Json
+    name: str = ""
+    if_exists: IfExists = IfExists.FAIL
+    labels: dict[str, str] = field(default_factory=dict)
+    mounts: Sequence[Mount] = ()
+    workdir: str | None = None
+    new_workspace: str | None = None  # the name that was generated for the workdir's workspace
+    lifetime: int = DEFAULT_LIFETIME
+    idle_timeout: int | None = None
+    ready_timeout: float = READY_TIMEOUT
 
-    def __post_init__(self) -> None:
+    @classmethod
+    def like(cls, claim: Json, user: str | None, lifetime: int) -> Self:
+        """Returns a request with the options of an existing claim."""
+        metadata = claim["metadata"]
+        # agent-sandbox's labels can name the claim's present Sandbox.
+        labels = {key: value for key, value in metadata.get("labels", {}).items() if "agents.x-k8s.io/" not in key}
+        return cls(
+            namespace=metadata["namespace"],
+            user=user,
+            spec=claim["spec"],
+            name=metadata["name"],
+            labels=labels,
+            lifetime=lifetime,
+            idle_timeout=int(labels[IDLE_LABEL]) if IDLE_LABEL in labels else None,
+        )
+
+    def completed(self, names: Names) -> Self:
+        """Checks the arguments of a call, and chooses the workdir and the claim's name unless the call has."""
         if self.user is not None and not (isinstance(self.user, str) and self.user):
             raise invalid_argument("user", "the user must be a string that is not empty")
-        directories = [target for target, entry in self.entries().items() if "secret" not in entry]
+        entries = {mount.target: mount.to_dict() for mount in self.mounts}
+        directories = [target for target, entry in entries.items() if "secret" not in entry]
         if self.workdir is not None and self.workdir not in directories:
             raise invalid_argument("workdir", f"{self.workdir!r} is not one of the targets {directories}")
+        request = replace(self, workdir=self.workdir or default_workdir(entries))
+        if self.idle_timeout is not None:
+            check_seconds("idle_timeout", self.idle_timeout)
+            check_can_sleep(entries, request.workdir, self.spec)
+            if self.name:
+                message = "with idle_timeout, the workspace determines the claim's name"
+                raise invalid_argument("claim_name", message, remedy="Omit claim_name.")
+        return request if self.name else request._named(names)
 
-    def entries(self) -> dict[str, Json]:
-        return {mount.target: mount.to_dict() for mount in self.mounts}
+    def _named(self, names: Names) -> Self:
+        workspace = next((mount for mount in self.mounts if mount.target == self.workdir), None)
+        if not isinstance(workspace, Workspace):
+            return replace(self, name=f"sandbox-claim-{secrets.token_hex(8)}")
+        if workspace.name:
+            return replace(self, name=names.to_claim(workspace.name), if_exists=IfExists.UPDATE)
+        name = generated_names([workspace], secrets.token_hex(16), self.user)[workspace.target]
+        mounts = [replace(workspace, name=name) if mount is workspace else mount for mount in self.mounts]
+        return replace(self, name=names.to_claim(name), mounts=mounts, new_workspace=name)
 
-    def is_exclusive(self) -> bool:
-        """Reports whether a second sandbox for this request could only wait for the workspaces of the first."""
-        names_workspace = any(entry.get("workspace", {}).get("name") for entry in self.entries().values())
-        return names_workspace and self.options.get("claim_name") is None
+    def seconds_to_live(self) -> float:
+        return self.idle_timeout * RENEW_TO if self.idle_timeout else self.lifetime
 
-    def labels(self, policy: str) -> dict[str, str]:
-        workdir = self.workdir or default_workdir(self.entries())
-        # Requests are equal if they differ only in what a running sandbox can adopt: a size, or its expiry.
-        entries = {target: without_template(entry) for target, entry in self.entries().items()}
-        options = {name: value for name, value in self.options.items() if value and name != "shutdown_after_seconds"}
-        identity = [policy, self.namespace, self.warmpool, self.user, entries, workdir, options]
-        labels = {USER_LABEL: user_digest(policy, self.user), REQUEST_LABEL: digest(identity)}
-        if workdir:
-            labels[WORKDIR_LABEL] = digest(workdir)
+    def all_labels(self, policy: str) -> dict[str, str]:
+        labels = self.labels | {USER_LABEL: user_digest(policy, self.user)}
+        if self.workdir:
+            labels[WORKDIR_LABEL] = digest(self.workdir)
+        if self.idle_timeout:
+            labels[IDLE_LABEL] = str(self.idle_timeout)
         return labels

@@ -32,7 +32,8 @@ class Rewind:
         session = self._session
         await session.load(self._remaining())  # it fails once the sandbox has ended
         target = session.target_of(target, checkpoint)
-        return await self._call().history.rewind(session.workspace_at(target), checkpoint, session.user)
+        async with session.awake():
+            return await self._call().history.rewind(session.workspace_at(target), checkpoint, session.user)
 
     async def to_fork(self, winner: Any, target: str | None) -> Rewound:
         if not hasattr(winner, "_session"):
@@ -42,4 +43,5 @@ class Rewind:
         target = session.target_of(target)
         workspace = session.workspace_at(target)
         fork = await winner._session.checkpoint(None, target, self._remaining())
-        return await self._call().history.promote(workspace, fork, session.user)
+        async with session.awake():
+            return await self._call().history.promote(workspace, fork, session.user)

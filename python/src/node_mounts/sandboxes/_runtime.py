@@ -6,8 +6,8 @@ import shlex
 import threading
 import time
 import warnings
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
 
 import grpc
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
@@ -19,7 +19,7 @@ from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import NodeMountsError, WorkspaceWarning, api_error, invalid_argument, mount_error, timeout_error
 from .._mounts import ROOT_TARGET
 from .._reasons import Reason
-from .._types import Json
+from .._types import Claim, Json
 from .._workspaces import warn_of_problems
 from ._paths import FILES_ENDPOINT, FilesCall
 from ._request import is_copy
@@ -39,6 +39,7 @@ FIRST_RETRY_INTERVAL = 0.02
 USAGE_ERROR = 2
 
 Environment = dict[str, str] | None
+T = TypeVar("T")
 
 
 def command_flags(cwd: str | None, run_as: str | int | None) -> list[str]:
@@ -68,35 +69,49 @@ class _NotStartedError(Exception):
 
 
 class Runtime:
-    """The connection to a sandbox's current Pod. `new_connector` and `new_executor` are classes of the SDK."""
+    """The connection to a sandbox's current Pod. `sdk` is the subclass of the SDK's client.
 
-    session: Session  # the client sets these two before it returns the sandbox
-    token_key: RSAPrivateKey | None
+    It does not refer to the caller's sandbox object, which is therefore freed as soon as the caller drops it.
+    """
 
-    def __init__(self, sandbox: Any, new_connector: Callable[..., Any], new_executor: Callable[..., Any]) -> None:
-        self._sandbox = sandbox
-        self._new_connector = new_connector
-        self._new_executor = new_executor
-        self._lock = threading.Lock()  # guards the replacement of the next three
-        self.connector = sandbox.connector
+    def __init__(self, sdk: Any, session: Session, token_key: RSAPrivateKey | None) -> None:
+        self._sdk = sdk
+        self.session = session
+        self._token_key = token_key
+        self._lock = threading.Lock()  # guards the replacement of the next four
+        self.connector = self._new_connector(session.sandbox_name, sdk.connection_config)
         self._token: str | None = None
         self._pod_uid: str | None = None  # whose token the connector has
+        self._claim: Claim | None = None  # of that Pod
         self._is_connected = False  # whether that Pod is assumed to be there
+        self._is_closed = False
 
-    @property
-    def is_terminated(self) -> bool:
-        return not self._sandbox.is_active
+    async def close(self) -> None:
+        self._is_closed = True
+        await result_of(self.connector.close())
+
+    async def resume(self, timeout: float) -> None:
+        self._check_usable()
+        await self.session.notice_sleep(timeout)
+        await self.session.wake(timeout)
+        await self.prepare(timeout)
 
     async def run(
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
     ) -> ExecutionResult:
         """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
+        return await self.until_started(lambda: self._try(command, timeout, command_timeout, env, flags), timeout)
+
+    async def until_started(self, attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
+        """Repeats an attempt to start a process through `connector`, for as long as it is known not to have run."""
         self._check_usable()
+        await self.session.wake()  # it has its own timeout
         deadline = time.monotonic() + timeout
         interval = FIRST_RETRY_INTERVAL
         while True:
             try:
-                return await self._try(command, timeout, command_timeout, env, flags)
+                async with self.session.awake():
+                    return await self._send(attempt, timeout)
             except _NotStartedError as cause:
                 self._is_connected = False
                 await self._raise_if_futile(cause, deadline)
@@ -125,7 +140,8 @@ class Runtime:
             endpoint, chown = await self._plan(FilesCall(method, endpoint))
         else:
             await self.prepare()
-        response = await result_of(self.connector.send_request(method, endpoint, *args, **options))
+        async with self.session.in_use():
+            response = await result_of(self.connector.send_request(method, endpoint, *args, **options))
         if chown:
             result = await self.run_tool(["runtime", "chown", "--", *chown], PREPARE_TIMEOUT)
             if result.exit_code != 0:
@@ -144,20 +160,16 @@ class Runtime:
         return await result_of(self._executor().start(script, timeout, env=env, **options))
 
     def _check_usable(self) -> None:
-        if self.is_terminated:
+        if self._is_closed:
             raise SandboxNotReadyError("The sandbox has been terminated, or its connection closed.")
         if not self.connector.is_sandboxd():
             raise mount_error("RuntimeUnsupported", "the connection_config is for another runtime than sandboxd")
 
-    async def _try(
-        self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
-    ) -> ExecutionResult:
-        if not self._is_connected:
+    async def _send(self, attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
+        if not self._is_connected or self._claim != self.session.claim:
             await self._connect(timeout)
-        marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
-        script, env = self._wrap(command, env, flags, marker)
         try:
-            result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
+            return await attempt()
         except (SandboxNotReadyError, SandboxPortForwardError) as error:
             if "pods/portforward" in str(error):
                 remedy = "Give the account the right pods/portforward, or run the client in a Pod."
@@ -165,7 +177,15 @@ class Runtime:
             raise _NotStartedError(str(error)) from error
         except RuntimeError as error:
             self._raise_if_known(error)
+            await self.raise_if_interrupted(error)
             raise
+
+    async def _try(
+        self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
+    ) -> ExecutionResult:
+        marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
+        script, env = self._wrap(command, env, flags, marker)
+        result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
         if result.stderr == f"{marker}\n":
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:
@@ -191,6 +211,14 @@ class Runtime:
         if never_connected:
             raise _NotStartedError(details) from error
 
+    async def raise_if_interrupted(self, error: RuntimeError) -> None:
+        """Replaces the SDK's error for a connection that has broken while a command ran."""
+        cause = error.__cause__
+        if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.UNAVAILABLE:
+            self._is_connected = False
+            message = f"the sandbox {self.session.claim.name} has lost its container or its connection during a command"
+            raise mount_error("CommandInterrupted", message) from error
+
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
         bindings = await self.session.load(deadline - time.monotonic())
@@ -207,46 +235,36 @@ class Runtime:
         raise timeout_error(cause.reason, str(cause)) from cause
 
     async def _connect(self, timeout: float) -> None:
-        """Gives the connector the token of the claim's Pod, which an eviction, a resume or a rewind can replace."""
+        """Gives the connector the token of the claim's Pod, which an eviction or a wake can replace."""
+        claim = self.session.claim
         pod = await self.session.read_pod(timeout)
         if not pod:
             raise _NotStartedError("the sandbox has no Pod")
         pod_uid = pod["metadata"]["uid"]
-        token = token_of(pod, self.token_key)
+        token = token_of(pod, self._token_key)
         with self._lock:
             previous_connector, previous_uid = self.connector, self._pod_uid
             has_changed = pod_uid != previous_uid or token != self._token
             if has_changed:
-                self._follow_sandbox_of(pod["metadata"])
-                self.connector = self._connector_with(token)
+                self.connector = self._connector_with(token, pod)
                 self._pod_uid, self._token = pod_uid, token
+            has_woken, self._claim = self._claim != claim, claim
         self._is_connected = True
         if has_changed:
             await result_of(previous_connector.close())
-        if previous_uid not in (None, pod_uid):
+        if previous_uid not in (None, pod_uid) and not has_woken:  # a wake reports its own losses
             await self._warn_of_losses(timeout)
 
-    def _follow_sandbox_of(self, pod: Json) -> None:
-        """Updates what the SDK's object remembers. After a root's rewind, the claim can have another Sandbox."""
-        name = next(owner["name"] for owner in pod["ownerReferences"] if owner["kind"] == SANDBOXES.kind)
-        if name != self._sandbox.sandbox_id:
-            self._sandbox.sandbox_id = name
-            self._sandbox._pod_name = self._sandbox._sandbox_name_hash = None
-
-    def _connector_with(self, token: str | None) -> Any:
-        sandbox = self._sandbox
-        config = sandbox.connection_config
+    def _connector_with(self, token: str | None, pod: Json) -> Any:
+        config = self._sdk.connection_config
         if token:
             config = config.model_copy(update={"auth_token": SecretStr(token)})
-        return self._new_connector(
-            sandbox_id=sandbox.sandbox_id,
-            namespace=sandbox.namespace,
-            connection_config=config,
-            k8s_helper=sandbox.k8s_helper,
-            get_pod_ip=sandbox.get_pod_ip,
-            get_pod_name=sandbox.get_pod_name,
-            get_service_fqdn=sandbox.get_service_fqdn,
-        )
+        owners = pod["metadata"]["ownerReferences"]
+        return self._new_connector(next(owner["name"] for owner in owners if owner["kind"] == SANDBOXES.kind), config)
+
+    def _new_connector(self, sandbox_name: str, config: Any) -> Any:
+        claim, sdk = self.session.claim, self._sdk
+        return sdk._plain_class(claim.name, sandbox_name, claim.namespace, config, k8s_helper=sdk.k8s_helper).connector
 
     async def _warn_of_losses(self, timeout: float) -> None:
         for binding in await self.session.load(timeout):
@@ -258,7 +276,7 @@ class Runtime:
                 warnings.warn(WorkspaceWarning(problem), stacklevel=1)
 
     def _executor(self) -> Any:
-        return self._new_executor(self.connector, self._sandbox.tracer, self._sandbox.trace_service_name)
+        return self._sdk._executor_class(self.connector, self._sdk.tracer, self._sdk.tracer_config.trace_service_name)
 
     def _wrap(self, command: str, env: Environment, flags: Sequence[str], marker: str) -> tuple[str, dict[str, str]]:
         """Returns the script for sandboxd's shell, and its environment. It prints `marker` if it refuses to run."""

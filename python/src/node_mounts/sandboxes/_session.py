@@ -1,22 +1,33 @@
-"""One sandbox as Kubernetes sees it: its claim, its mounts, their history, and their final save."""
+"""One sandbox as Kubernetes sees it: its claim, its sleep, its mounts, their history, and their final save."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from .._api import CLAIMS, WORKSPACES, Api, unless_not_found
-from .._bindings import Binding, Entries
-from .._errors import api_error, invalid_argument, mount_error
+from .._bindings import Binding, Entries, without_template
+from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
 from .._export import Export
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
-from .._object_names import Names, qualified
+from .._object_names import Names, is_claim_of_workspace, qualified
 from .._operations import Operations, Wait
 from .._retained import is_of_other_service
-from .._scope import claim_scope, find_access, get_claim, is_same_user, list_bindings, list_related_bindings, read_pod
+from .._scope import claim_scope, find_access, is_same_user, list_bindings, list_related_bindings, read_pod
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
-from .._writes import Races
-from ._request import FIRST_UID_LABEL, WORKDIR_LABEL, default_workdir, digest, is_copy
+from .._users import USER_LABEL, user_digest
+from ._lease import Lease, has_ended, has_expired
+from ._request import (
+    STARTING_LABEL,
+    WORKDIR_LABEL,
+    IfExists,
+    Request,
+    check_can_sleep,
+    check_seconds,
+    default_workdir,
+    digest,
+    is_copy,
+)
 from ._temporary import delete_released, find_temporary
 
 
@@ -26,15 +37,21 @@ async def bindings_of(api: Api, claim: Json) -> list[Binding]:
     return [Binding(o) for o in await list_bindings(api, scope) + await list_related_bindings(api, scope)]
 
 
-def _expiry_of(claim: Json) -> datetime | None:
-    time = claim["spec"].get("lifecycle", {}).get("shutdownTime")
-    return datetime.fromisoformat(time) if time else None
+def check_user(claim: Json, bindings: Sequence[Binding], policy: str, user: str | None) -> None:
+    """The first user's processes may still run in a sandbox, and would get the keys and the files of a second."""
+    specs = [binding.object["spec"] for binding in bindings]
+    owners = {user_digest(spec["policy"], spec["user"]) for spec in specs if "user" in spec}
+    if created_for := claim["metadata"].get("labels", {}).get(USER_LABEL):
+        owners.add(created_for)
+    # A claim without an owner comes from another client, which may have given it to any user.
+    if (owners or {user_digest(policy, None)}) != {user_digest(policy, user)}:
+        raise not_this_users(claim)
 
 
-def has_ended(claim: Json) -> bool:
-    expiry = _expiry_of(claim)
-    has_expired = expiry is not None and expiry <= datetime.now(UTC)
-    return has_expired or "deletionTimestamp" in claim["metadata"]
+def not_this_users(claim: Json) -> NodeMountsError:
+    error = mount_error("PolicyDenied", f"the SandboxClaim {claim['metadata']['name']} is not this user's")
+    error.remedy = "Pass the user= and the policy= with which it was created, or have that claim deleted."
+    return error
 
 
 def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, workspace: str) -> Checkpoint:
@@ -49,6 +66,17 @@ def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, works
     raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")
 
 
+def _instance_id(pod: Json) -> str | None:
+    """Identifies the running container of sandboxd, which is the first unless another one names its port."""
+    containers = pod["spec"]["containers"]
+    serving = [c for c in containers if any(port.get("name") == "sandboxd-grpc" for port in c.get("ports", ()))]
+    name = (serving or containers)[0]["name"]
+    for status in pod["status"].get("containerStatuses", ()):
+        if status["name"] == name and "running" in status["state"] and "deletionTimestamp" not in pod["metadata"]:
+            return digest(status["containerID"])
+    return None
+
+
 @dataclass(frozen=True)
 class _SameMount(Mount):
     """Repeats an entry of another MountBinding."""
@@ -61,28 +89,40 @@ class _SameMount(Mount):
 
 
 class Session:
-    """One user's mounts in one SandboxClaim, and not in a later one of the same name. Timeouts are in seconds."""
+    """One user's mounts in a SandboxClaim. Only a wake leads to a later claim of that name. Timeouts are in seconds."""
 
-    def __init__(self, call: Callable[[float], Operations], claim: Json, user: str | None) -> None:
+    # Runs an Opening with this request, timeout and check. The client sets it before it returns the sandbox.
+    reopen: Callable[[Request, float, Callable[["Session"], Awaitable[None]]], Awaitable["Session"]]
+
+    def __init__(self, call: Callable[[float], Operations], claim: Json, request: Request) -> None:
         metadata = claim["metadata"]
         self._call = call
-        self.claim = Claim(metadata["name"], metadata["namespace"], metadata["uid"])
-        self.claim_spec: Json = claim["spec"]
-        self.labels: dict[str, str] = metadata.get("labels", {})
-        self.first_uid: str = self.labels.get(FIRST_UID_LABEL, metadata["uid"])
-        self.user = user
-        self.names = Names(call(0).policy, user)
+        self.request = request  # the next claim gets its options
+        self.lease = Lease(call, claim, request.idle_timeout)
+        self.user = request.user
+        self.names = Names(call(0).policy, request.user)
+        # Nameless workspaces are named after this, so a sandbox that sleeps keeps them.
+        self.name_seed: str = metadata["name" if is_claim_of_workspace(metadata["name"]) else "uid"]
+        # While the sandbox may wake, the metadata of the Workspaces that a wake requires, by target.
+        self._wakes_with: dict[str, Json] = {}
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
         # The targets without which no command runs. Another client's unmount does not remove one.
         self.required: frozenset[str] = frozenset()
         self._workdir: str | None = None
-        self._workdir_digest = self.labels.get(WORKDIR_LABEL)
+        self._workdir_digest = metadata.get("labels", {}).get(WORKDIR_LABEL)
         self.changes_lost: dict[str, Loss] = {}
-        self._object = claim
         self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
         # After delete_claim, the UIDs of the temporary workspaces that end with the sandbox, by name.
         self._temporary: dict[str, str] = {}
+
+    @property
+    def claim(self) -> Claim:
+        return self.lease.claim
+
+    @property
+    def sandbox_name(self) -> str:
+        return str(self.lease.object.get("status", {}).get("sandbox", {}).get("name", ""))
 
     def workdir(self) -> str | None:
         """Returns the target in which commands start, or None until a directory is mounted. It never changes again."""
@@ -107,26 +147,134 @@ class Session:
         await self.load(timeout)
         self._require(self.entries)
 
-    async def own_bindings(self, timeout: float) -> list[Binding]:
+    async def confirm(self, timeout: float) -> None:
+        """Precedes the return of a sandbox. From then on, no call that fails releases its claim."""
+        api = self._call(timeout).api
+        if STARTING_LABEL in self.lease.object["metadata"].get("labels", {}):
+            started = {"uid": self.claim.uid, "labels": {STARTING_LABEL: None}}
+            self.lease.object = await api.update_metadata(CLAIMS, self.lease.object, started)
+        elif not self.sandbox_name:
+            await self.read_claim(api)
+
+    async def select_own(self, bindings: Sequence[Binding], timeout: float) -> list[Binding]:
         call = self._call(timeout)
         access = await find_access(call.api, call.policy, self.user)
-        namesakes = [b for b in await bindings_of(call.api, self._object) if is_same_user(b.object["spec"], access)]
+        namesakes = [b for b in bindings if is_same_user(b.object["spec"], access)]
         return [b for b in namesakes if not is_of_other_service(b.object["spec"], call.policy)]
 
     async def load(self, timeout: float) -> list[Binding]:
-        """Reads the mounts, which other clients can change too."""
-        await self.read_claim(self._call(timeout).api)
-        bindings = await self.own_bindings(timeout)
+        """Reads the mounts, which other clients can change too. A sleeping sandbox keeps those that it last had."""
+        api = self._call(timeout).api
+        lease = self.lease
+        bindings = await self.select_own(await bindings_of(api, lease.object), timeout)
+        claim = await lease.read(api)  # if it still exists, no MountBinding was missing because of its deletion
+        if self._wakes_with and lease.seems_over:
+            await self._check_workspaces(api)
+            return []
+        if claim is None:
+            raise self._ended()
         self.entries = {target: entry for binding in bindings for target, entry in binding.entries.items()}
         for binding in bindings:
             self.changes_lost = self.changes_lost | binding.losses(binding.entries)
         return bindings
 
     async def read_claim(self, api: Api) -> Json:
+        if claim := await self.lease.read(api):
+            return claim
+        raise self._ended()
+
+    def _ended(self) -> NodeMountsError:
+        remedy = "Call create_sandbox() again, which continues its workspaces. With idle_timeout=, it wakes by itself."
+        return api_error("NotFound", f"the SandboxClaim {self.claim.name} has expired or was deleted", remedy)
+
+    async def allow_waking(self, timeout: float) -> None:
+        """Records the UIDs of the workspaces that it does not know yet."""
+        api = self._call(timeout).api
+        for target, name in self.workspaces().items():
+            if target in self.required and target not in self._wakes_with:
+                metadata = await self._read_workspace(api, target, {"name": self.names.to_object(name)})
+                self._wakes_with = self._wakes_with | {target: metadata}
+
+    async def _check_workspaces(self, api: Api) -> None:
+        for target, metadata in self._wakes_with.items():
+            await self._read_workspace(api, target, metadata)
+
+    async def _read_workspace(self, api: Api, target: str, known: Json) -> Json:
+        """Returns the name and the UID of a Workspace. A later one of the same name is another conversation."""
         with unless_not_found():
-            return await get_claim(api, self.claim)
-        remedy = "Call create_sandbox() again, which continues its workspaces. extend() postpones an expiry."
-        raise api_error("NotFound", f"the SandboxClaim {self.claim.name} has expired or was deleted", remedy)
+            metadata = (await api.get(WORKSPACES, self.claim.namespace, known["name"]))["metadata"]
+            if known.get("uid") in (None, metadata["uid"]) and "deletionTimestamp" not in metadata:
+                return {"name": metadata["name"], "uid": metadata["uid"]}
+        raise mount_error("WorkspaceNotFound", f"the sandbox's workspace {known['name']} was deleted", target)
+
+    async def wake(self, timeout: float | None = None) -> None:
+        """Restarts the idle timeout. If the sandbox sleeps, it gets another claim, or joins that of another client."""
+        if not self._wakes_with or (not self.lease.seems_over and await self.lease.renew()):
+            return
+        timeout = timeout or self.request.ready_timeout
+        api = self._call(timeout).api
+        await self._check_workspaces(api)
+
+        async def check(_: Session) -> None:
+            await self._check_workspaces(api)  # a MountBinding has only their names
+            if not self._wakes_with:  # another thread has terminated the sandbox
+                raise self._ended()
+
+        # Without its template, an entry cannot create a workspace.
+        mounts = [_SameMount(t, without_template(entry)) for t, entry in self.entries.items() if t in self.required]
+        if_exists = IfExists.JOIN if is_claim_of_workspace(self.claim.name) else IfExists.FAIL
+        request = replace(self.request, mounts=mounts, workdir=self._workdir, if_exists=if_exists, new_workspace=None)
+        woken = await self.reopen(request, timeout, check)
+        self.lease, self.entries = woken.lease, woken.entries
+        self.changes_lost = self.changes_lost | woken.changes_lost
+
+    @asynccontextmanager
+    async def awake(self) -> AsyncIterator[None]:
+        """Wakes the sandbox, and keeps it awake during the block."""
+        await self.wake()
+        async with self.in_use():
+            yield
+
+    @asynccontextmanager
+    async def in_use(self) -> AsyncIterator[None]:
+        """Keeps the sandbox awake during the block, unless it already sleeps."""
+        await self.lease.renew()
+        release = self.lease.hold()
+        try:
+            yield
+        finally:
+            release()
+
+    async def notice_sleep(self, timeout: float) -> None:
+        """Precedes a wake that must not rely on the known expiry, because another client may have deleted the claim."""
+        if self._wakes_with:
+            await self.lease.read(self._call(timeout).api)
+
+    async def running_claim(self, timeout: float) -> Json | None:
+        """Returns the sandbox's claim, which may be from another client's wake, unless it has ended."""
+        api = self._call(timeout).api
+        claim = await self.lease.read(api)
+        if claim is None and self._wakes_with and is_claim_of_workspace(self.claim.name):
+            with unless_not_found():
+                claim = await api.get(CLAIMS, self.claim.namespace, self.claim.name)
+                check_user(claim, (), self.names.policy, self.user)
+                await self._check_workspaces(api)
+        return claim if claim and not has_ended(claim) else None
+
+    async def instance_id(self, timeout: float) -> str | None:
+        if not (claim := await self.running_claim(timeout)):
+            return None
+        with unless_not_found():
+            pod = await read_pod(self._call(timeout).api, replace(self.claim, uid=claim["metadata"]["uid"]))
+            return _instance_id(pod)
+        return None
+
+    async def suspend(self, timeout: float) -> None:
+        await self.load(timeout)
+        check_can_sleep(self.entries, self.workdir(), self.lease.object["spec"])
+        await self.allow_waking(timeout)
+        await self._delete(await self.running_claim(timeout) or self.lease.object, timeout)
+        await self.until_saved(timeout)
 
     async def read_pod(self, timeout: float) -> Json:
         """Returns the Pod, or an empty object while the claim has no Pod."""
@@ -136,36 +284,35 @@ class Session:
 
     async def mounts_in_place(self, timeout: float) -> list[Mount]:
         """Returns the mounts that the sandbox has or needs, without those that a failed call has left behind."""
-        return [
-            _SameMount(target, entry)
-            for binding in await self.load(timeout)
-            for target, entry in binding.entries.items()
-            if target in self.required or binding.is_in_place(target)
-        ]
-
-    def continue_in(self, claim: Json) -> None:
-        """Follows the sandbox to the claim that a rewind has created in place of this one."""
-        self.claim = replace(self.claim, uid=claim["metadata"]["uid"])
-        self._object = claim
-        self._temporary = {}
+        bindings = await self.load(timeout)
+        targets = self.required.union(t for binding in bindings for t in binding.entries if binding.is_in_place(t))
+        return [_SameMount(target, entry) for target, entry in self.entries.items() if target in targets]
 
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
 
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
         check_mounts(mounts)
-        mounts = with_names(mounts, self.first_uid, self.user, self.names)
-        await self._add(mounts, partial(self._call(timeout).mount, self.claim, mounts, self.user))
+        mounts = with_names(mounts, self.name_seed, self.user, self.names)
+        if self._wakes_with:
+            check_can_sleep(self.entries | {mount.target: mount.to_dict() for mount in mounts}, self._workdir, {})
+        await self.notice_sleep(timeout)
+        async with self.awake():
+            await self._add(mounts, partial(self._call(timeout).mount, self.claim, mounts, self.user))
+        if self._wakes_with:
+            await self.allow_waking(timeout)
 
     async def request_first_mounts(self, mounts: Sequence[Mount], timeout: float) -> Callable[[], Awaitable[None]]:
         """Requests the mounts of a claim that the caller has just created. The result waits for them."""
-        mounts = with_names(mounts, self.first_uid, self.user, self.names)
-        wait = await self._call(timeout).request_in_new(self._object, mounts, self.user)
+        mounts = with_names(mounts, self.name_seed, self.user, self.names)
+        wait = await self._call(timeout).request_in_new(self.lease.object, mounts, self.user)
         return partial(self._add, mounts, wait)
 
     async def _add(self, mounts: Sequence[Mount], wait: Wait) -> None:
-        *_, losses, _ = await wait()
+        _, commits, _, losses, _ = await wait()
         added = {mount.target: mount.to_dict() for mount in mounts}
+        for target, commit in commits.items():  # in place of the name of a branch
+            added[target]["git"]["commit"] = commit
         self.entries = self.entries | added
         self._require(added)
         self.changes_lost = self.changes_lost | dict(losses)
@@ -177,44 +324,55 @@ class Session:
             raise invalid_argument("targets", "it is the root", ROOT_TARGET, "Call terminate() instead.")
         # Even if the call fails because a process holds the mount, commands must run, so that one can end it.
         self.required = self.required.difference(targets)
-        await self._call(timeout).unmount(self.claim, targets, self.user)
+        self._wakes_with = {target: known for target, known in self._wakes_with.items() if target not in targets}
+        await self.notice_sleep(timeout)
+        async with self.awake():
+            await self._call(timeout).unmount(self.claim, targets, self.user)
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
 
     async def extend(self, seconds: int, timeout: float) -> None:
         """Makes the claim last for at least so long from now."""
-        if type(seconds) is not int or seconds <= 0:
-            raise invalid_argument("seconds", "the seconds must be a positive integer")
-        api = self._call(timeout).api
-        desired = datetime.now(UTC) + timedelta(seconds=seconds)
-        races = Races()
-        while True:
-            claim = await self.read_claim(api)
-            expiry = _expiry_of(claim)
-            if expiry is None or expiry >= desired:
-                return
-            with races.suppressed():
-                await api.update(CLAIMS, claim, {}, {"lifecycle": {"shutdownTime": f"{desired:%Y-%m-%dT%H:%M:%SZ}"}})
-                return
+        check_seconds("seconds", seconds)
+        await self.notice_sleep(timeout)
+        await self.wake()
+        if not await self.lease.extend(self._call(timeout).api, seconds):
+            raise self._ended()
 
-    async def delete_claim(self, timeout: float) -> bool:
-        """Notes what `finish` acts on, and deletes the claim. Returns False if a later one has its name."""
+    async def delete_claim(self, timeout: float) -> None:
+        """Ends the sandbox for good, and notes what `finish` acts on."""
+        call = self._call(timeout)
+        try:
+            claim = await self.running_claim(timeout) or self.lease.object
+            await self._check_workspaces(call.api)
+        except NodeMountsError as error:
+            if error.reason not in ("WorkspaceNotFound", "PolicyDenied"):
+                raise
+            claim, self._wakes_with = self.lease.object, {}  # a later claim belongs to another conversation
+        entries = [self.entries[target] for target in self._wakes_with if target in self.entries]
+        # The workspaces of a sandbox that has expired are left to their TTL: another one may have continued them.
+        if self._wakes_with or not (self.lease.is_gone or has_expired(claim)):
+            entries += [entry for binding in await bindings_of(call.api, claim) for entry in binding.entries.values()]
+            self._temporary = await find_temporary(call, self.claim.namespace, entries, self.user)
+        self._wakes_with = {}
+        self.lease = Lease(self._call, claim, None)
+        await self._delete(claim, timeout)
+
+    async def _delete(self, claim: Json, timeout: float) -> None:
+        """Deletes a claim, and notes the final saves that `until_saved` waits for."""
         api = self._call(timeout).api
-        bindings = await bindings_of(api, self._object)
-        with unless_not_found():
-            # The workspaces of a sandbox that has expired are left to their TTL: another one may have continued them.
-            if not has_ended(await get_claim(api, self.claim)):
-                entries = [entry for binding in bindings for entry in binding.entries.values()]
-                self._temporary = await find_temporary(self._call(timeout), self.claim.namespace, entries, self.user)
-        for binding in bindings:
-            self._unsaved |= {status["name"]: status for status in binding.workspace_statuses if "writer" in status}
+        statuses = [status for binding in await bindings_of(api, claim) for status in binding.workspace_statuses]
+        unsaved = {status["name"]: status for status in statuses if "writer" in status}
         # The MountBindings of a claim that has expired are gone, although its Pod may still be saving.
-        pod = self._object.get("status", {}).get("sandbox", {}).get("name")
-        for name in set(map(self.names.to_object, self.workspaces().values())) - self._unsaved.keys():
+        pod = claim.get("status", {}).get("sandbox", {}).get("name")
+        for name in set(map(self.names.to_object, self.workspaces().values())) - unsaved.keys():
             with unless_not_found():
                 status = (await api.get(WORKSPACES, self.claim.namespace, name))["status"]
                 if "writer" in status and status.get("podName") == pod:
-                    self._unsaved[name] = {"writer": status["writer"]}
-        return await api.delete(CLAIMS, self._object)
+                    unsaved[name] = {"writer": status["writer"]}
+        lease = self.lease
+        if await api.delete(CLAIMS, claim):  # otherwise a later claim has the name, and its Pod may have that too
+            self._unsaved = unsaved | self._unsaved
+        lease.is_gone = True
 
     async def until_saved(self, timeout: float) -> None:
         workspaces = self._call(timeout).workspaces
@@ -224,7 +382,7 @@ class Session:
             self._unsaved.pop(name, None)
 
     async def finish(self, timeout: float) -> None:
-        """Follows delete_claim if the sandbox ends for good, and does not move to another Pod."""
+        """Follows delete_claim."""
         api = self._call(timeout).api
         await self.until_saved(timeout)
         await delete_released(api, self.claim, self._temporary, self.names)
@@ -259,7 +417,8 @@ class Session:
 
     async def checkpoint(self, note: str | None, target: str | None, timeout: float) -> Checkpoint:
         workspace = await self._find_workspace(target, None, timeout)
-        return await self._call(timeout).history.save(workspace, note, self.user)
+        async with self.in_use():
+            return await self._call(timeout).history.save(workspace, note, self.user)
 
     async def checkpoints(self, target: str | None, timeout: float) -> list[Checkpoint]:
         workspace = await self._find_workspace(target, None, timeout)

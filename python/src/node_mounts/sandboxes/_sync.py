@@ -1,10 +1,10 @@
-import threading
-from collections.abc import Callable, Mapping, Sequence
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, overload
 
+from k8s_agent_sandbox.commands._process_handle import ProcessHandle
 from k8s_agent_sandbox.commands.command_executor import CommandExecutor
-from k8s_agent_sandbox.connector import SandboxConnector
-from k8s_agent_sandbox.models import ExecutionResult, PtySize, SandboxConnectionConfig
+from k8s_agent_sandbox.models import ExecutionResult, ProcessEvent, PtySize, SandboxConnectionConfig
 from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.sandbox_client import SandboxClient as SdkClient
 
@@ -12,7 +12,8 @@ from .._mounts import Mount
 from .._sync import Client, run_blocking
 from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
-from ._claims import DEFAULT_LIFETIME, END_TIMEOUT, Claims
+from ._claims import END_TIMEOUT, Claims
+from ._request import DEFAULT_LIFETIME
 from ._root import check_root
 from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
@@ -24,6 +25,8 @@ class _Connector:
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
+        # Callers drop a sandbox that can sleep, and do not close it.
+        weakref.finalize(self, lambda: run_blocking(runtime.close()))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._runtime.connector, name)
@@ -33,7 +36,43 @@ class _Connector:
         return self._runtime.connector.connect()
 
     def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        return run_blocking(self._runtime.send_request(method, endpoint, *args, **options))
+        response = run_blocking(self._runtime.send_request(method, endpoint, *args, **options))
+        if options.get("stream"):  # the download continues until the SDK closes the response
+            release, close = self._runtime.session.lease.hold(), response.close
+
+            def release_and_close() -> None:
+                release()
+                close()
+
+            response.close = release_and_close
+        return response
+
+    def close(self) -> None:
+        run_blocking(self._runtime.close())
+
+
+class _Process(ProcessHandle):
+    """Keeps the sandbox awake until its exit has been read, or it is closed or dropped."""
+
+    def __init__(self, started: ProcessHandle, commands: "_Commands") -> None:
+        vars(self).update(vars(started))
+        self._commands = commands  # which keeps the connection open
+        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+
+    def events(self) -> Iterator[ProcessEvent]:
+        try:
+            for event in super().events():
+                if event.type == "exit":
+                    self._release()
+                yield event
+        except RuntimeError as error:
+            self._release()
+            run_blocking(self._commands._runtime.raise_if_interrupted(error))
+            raise
+
+    def close(self) -> None:
+        self._release()
+        super().close()
 
 
 class _Commands(CommandExecutor):
@@ -63,7 +102,8 @@ class _Commands(CommandExecutor):
         run_as: str | int | None = None,
         pty: PtySize | None = None,
     ) -> Any:
-        return run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
+        started = run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
+        return _Process(started, self)
 
 
 class Sandbox(SdkSandbox):
@@ -73,20 +113,32 @@ class Sandbox(SdkSandbox):
     to it. It is also the default `target` of the methods, unless their Checkpoint is of another workspace.
     """
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        self._runtime = Runtime(self, SandboxConnector, CommandExecutor)
-        self._is_bound = False
+    def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
+        self._claims = claims
+        self._session = session
+        super().__init__(session.claim.name, session.sandbox_name, session.claim.namespace, **options)
+        self._runtime = claims.new_runtime(session)
         connector: Any = _Connector(self._runtime)
-        for part in (self, self.files, self.watcher):
+        for part in (self, self._commands, self.files, self.watcher):
             assert part is not None
             part.connector = connector
 
-    def _bind(self, claims: Claims, session: Session) -> None:
-        self._claims = claims
-        self._session = self._runtime.session = session
-        self._runtime.token_key = claims.token_key
-        self._is_bound = True
+    @property
+    def sandbox_id(self) -> str:
+        """The name of the claim's Sandbox, which a wake changes."""
+        return self._session.sandbox_name
+
+    @sandbox_id.setter
+    def sandbox_id(self, name: str) -> None:
+        """The SDK's constructor assigns the name that the session has."""
+
+    def get_pod_name(self) -> str:
+        self._pod_name = None  # the SDK's cache, from before a wake
+        return super().get_pod_name()
+
+    def get_sandbox_name_hash(self) -> str | None:
+        self._sandbox_name_hash = None
+        return super().get_sandbox_name_hash()
 
     @property
     def commands(self) -> _Commands:
@@ -198,28 +250,46 @@ class Sandbox(SdkSandbox):
         """Makes the sandbox last for at least so many seconds from now."""
         run_blocking(self._session.extend(seconds, timeout))
 
+    def instance_id(self, *, timeout: float = 120) -> str | None:
+        """Identifies the running container, alike in all clients. It never wakes the sandbox.
+
+        Another value means that all earlier processes are gone, as after sleep, an eviction or a restart. None means
+        that no container runs.
+        """
+        return run_blocking(self._session.instance_id(timeout))
+
+    def suspend(self, *, timeout: float = END_TIMEOUT) -> None:
+        """Puts the sandbox to sleep now, and waits for the final saves. `resume` or the next command wakes it."""
+        run_blocking(self._session.suspend(timeout))
+
+    def resume(self, *, timeout: float = 180) -> None:
+        """Wakes the sandbox in a Pod of its pool, unless it is awake."""
+        run_blocking(self._runtime.resume(timeout))
+
+    def is_suspended(self, *, timeout: float = 120) -> bool:
+        """Reports whether the sandbox sleeps, or has ended."""
+        return run_blocking(self._session.running_claim(timeout)) is None
+
     def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
         """Deletes the claim, waits for the final saves, and purges the sandbox's forks and other temporary workspaces.
 
-        Forks of this sandbox keep running. After a timeout, repeat the call to keep waiting.
+        This object never wakes again. Its forks keep running. After a timeout, repeat the call to keep waiting.
         """
-        if self._is_bound and self.claim_name and not run_blocking(self._session.delete_claim(timeout)):
-            self.claim_name = None  # the SDK deletes by name, which is now another claim's
-        super().terminate()
-        if self._is_bound:
-            run_blocking(self._session.finish(timeout))
+        run_blocking(self._claims.terminate(self, timeout))
 
 
 class SandboxClient(SdkClient[Sandbox]):
     """The SDK's SandboxClient, with mounts. It takes the SDK's arguments too.
 
-    `policy`, `namespace` and `progress` are as for `Client`. Every sandbox gets `mounts`, and has `user` and
-    `shutdown_after_seconds` unless its call names others.
+    `policy`, `namespace` and `progress` are as for `Client`. Every sandbox gets `mounts`, and has `user`,
+    `shutdown_after_seconds` and `idle_timeout` unless its call names others.
     `token_key` is the service's private key in the PEM format, by default $NODE_MOUNTS_TOKEN_KEY.
     The default connection is to the Pod's address inside a cluster, and through kubectl port-forward outside.
     """
 
     sandbox_class = Sandbox
+    _plain_class = SdkSandbox
+    _executor_class = CommandExecutor
 
     def __init__(
         self,
@@ -230,6 +300,7 @@ class SandboxClient(SdkClient[Sandbox]):
         user: str | None = None,
         mounts: Sequence[Mount] = (),
         shutdown_after_seconds: int = DEFAULT_LIFETIME,
+        idle_timeout: int | None = None,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -238,12 +309,12 @@ class SandboxClient(SdkClient[Sandbox]):
         api_client = self.k8s_helper.injected_api_client
         self._client = Client(policy=policy, namespace=namespace, api_client=api_client, progress=progress)
         self._claims = Claims(
-            super(),
-            threading.Lock,
+            self,
             self._client._call,
             user=user,
             mounts=mounts,
             lifetime=shutdown_after_seconds,
+            idle_timeout=idle_timeout,
             token_key=token_key,
         )
 
@@ -257,23 +328,28 @@ class SandboxClient(SdkClient[Sandbox]):
         user: str | None = None,
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
+        idle_timeout: int | None = None,
         **options: Any,
     ) -> Sandbox:
         """Claims a sandbox, and waits until it has the client's mounts and these. If that fails, it releases the claim.
 
         `workdir` is a target: by default that of the last workspace, or else of the last copy or other directory.
-        One sandbox has a workspace at a time, so an equal call returns the one that has it, and extends that.
+        All calls whose workdir is the same workspace get the same sandbox. It gets a call's mounts at once, and the
+        other arguments with its next Pod.
+
+        With `idle_timeout`, the sandbox sleeps after so many seconds without use, and the next command wakes it. It
+        then ignores `shutdown_after_seconds`, and does not end with the client.
         """
-        options["labels"] = labels
-        request = self._claims.request(warmpool, namespace, user, mounts, workdir, sandbox_ready_timeout, options)
-        sandbox: Sandbox = run_blocking(self._claims.create(request))
+        options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
+        creation = self._claims.create(warmpool, namespace, sandbox_ready_timeout, labels, **options)
+        sandbox: Sandbox = run_blocking(creation)
         return sandbox
 
     def get_sandbox(
         self, claim_name: str, namespace: str | None = None, resolve_timeout: int = 30, *, user: str | None = None
     ) -> Sandbox:
         """Returns a sandbox of any process, with its mounts. If the call or the client has a `user`, only theirs."""
-        sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, resolve_timeout, {}))
+        sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, resolve_timeout))
         return sandbox
 
     def list_all_sandboxes(

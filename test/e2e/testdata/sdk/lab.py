@@ -30,6 +30,18 @@ def claims():
     return get("sandboxclaims")["items"]
 
 
+def expire(sandbox):
+    expired = {"spec": {"lifecycle": {"shutdownTime": "2020-01-01T00:00:00Z"}}}
+    kubectl("patch", "sandboxclaim", sandbox.claim_name, "--type=merge", "-p", json.dumps(expired))
+
+
+def cold_pool():
+    """Returns a pool without warm Pods. Each of its Sandboxes has the name of its claim."""
+    pool, name = get("sandboxwarmpool", POOL), f"{POOL}-cold"
+    kubectl("apply", "-f", "-", input=json.dumps(pool | {"metadata": {"name": name}, "spec": pool["spec"] | {"replicas": 0}}))
+    return name
+
+
 def until(condition):
     deadline = time.monotonic() + 180
     while not condition():

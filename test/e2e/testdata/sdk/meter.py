@@ -24,9 +24,10 @@ def traffic():
 def pods_are_settled():
     """Reports whether the pools are full, and no Pod starts or ends."""
     objects = defaultdict(list)
-    for item in get("pods,sandboxclaims,sandboxwarmpools")["items"]:
+    for item in get("pods,sandboxes,sandboxclaims,sandboxwarmpools")["items"]:
         objects[item["kind"]].append(item)
     desired = len(objects["SandboxClaim"]) + sum(pool["spec"]["replicas"] for pool in objects["SandboxWarmPool"])
+    desired -= sum(sandbox["spec"].get("operatingMode") == "Suspended" for sandbox in objects["Sandbox"])
     staying = [pod for pod in objects["Pod"] if "deletionTimestamp" not in pod["metadata"]]
     ready = [pod for pod in staying if any(c["ready"] for c in pod["status"].get("containerStatuses", []))]
     return len(objects["Pod"]) == len(ready) == desired

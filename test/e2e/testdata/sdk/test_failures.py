@@ -1,5 +1,4 @@
 import asyncio
-import json
 import os
 import signal
 from contextlib import suppress
@@ -8,7 +7,7 @@ from pathlib import Path
 import k8s_agent_sandbox
 import pytest
 from k8s_agent_sandbox import SandboxNotFoundError, SandboxWarmPoolNotFoundError
-from lab import KEYS, NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, User, claims, cold_pool, expire, get, kubectl, output, until
 from node_mounts import Client, Empty, InvalidArgumentError, NodeMountsError, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
@@ -35,7 +34,7 @@ def test_a_canceled_call_that_waits_for_a_workspace_leaves_its_holder_alone(sand
                 call.cancel()
 
         async with AsyncSandboxClient(**OPTIONS, progress=cancel) as others:
-            call = asyncio.create_task(others.create_sandbox(POOL, user=ada.name, mounts=[ada.app]))
+            call = asyncio.create_task(others.create_sandbox(POOL, claim_name=ada.name, **ada.call))
             with pytest.raises(asyncio.CancelledError):
                 await call
             assert await others.list_all_sandboxes() == [holder.claim_name]
@@ -48,15 +47,15 @@ def test_an_expired_sandbox_is_saved(sandboxes, ada):
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
     before = sandbox.checkpoint()
     output(sandbox, "echo unsaved >work")
-    expired = {"spec": {"lifecycle": {"shutdownTime": "2020-01-01T00:00:00Z"}}}
-    kubectl("patch", "sandboxclaim", sandbox.claim_name, "--type=merge", "-p", json.dumps(expired))
+    expire(sandbox)
+    with pytest.raises(SandboxNotFoundError):
+        sandboxes.get_sandbox(sandbox.claim_name)
     assert output(sandboxes.create_sandbox(POOL, **ada.call), "cat work") == "unsaved"
     for call in (lambda: sandbox.commands.run("true"), lambda: sandbox.rewind(before)):
         with pytest.raises(NodeMountsError, match="has expired or was deleted"):
             call()
-    with pytest.raises(SandboxNotFoundError):
-        sandboxes.get_sandbox(sandbox.claim_name)
-    sandbox.terminate()  # it does not wait for the next sandbox
+    sandbox.terminate()  # it neither ends the next sandbox, nor waits for it
+    assert len(claims()) == 1
 
 
 def test_a_sandbox_follows_a_restart_and_an_eviction(sandboxes, ada):
@@ -147,16 +146,14 @@ def test_an_old_sandbox_does_not_reach_a_later_claim_of_its_name(sandboxes, ada)
 
 
 def test_one_client_does_not_give_an_old_object_the_next_users_sandbox(sandboxes, ada):
-    """Without a warm Pod, a Sandbox has the name of its claim."""
-    pool = get("sandboxwarmpool", POOL)
-    cold = f"{POOL}-cold"
-    kubectl("apply", "-f", "-", input=json.dumps(pool | {"metadata": {"name": cold}, "spec": pool["spec"] | {"replicas": 0}}))
+    cold = cold_pool()
     old = sandboxes.create_sandbox(cold, claim_name="session", **ada.call)
     kubectl("delete", "sandboxclaim", "session", "--cascade=foreground")
     grace = User()
     new = sandboxes.create_sandbox(cold, claim_name="session", **grace.call)
     assert new.sandbox_id == old.sandbox_id
-    assert not old.is_active
+    with pytest.raises(NodeMountsError, match="NotFound"):
+        old.commands.run("true")
     old.terminate()
     assert output(new, "echo $API_KEY") == grace.key
     new.terminate()

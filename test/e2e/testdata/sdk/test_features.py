@@ -6,13 +6,14 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import k8s_agent_sandbox
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
-from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
-from node_mounts import Client, Home, NodeMountsError, PolicyDeniedError
+from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, claims, expire, get, kubectl, output, until
+from node_mounts import Client, Home, NodeMountsError, PolicyDeniedError, Workspace
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
 
@@ -21,6 +22,25 @@ def test_the_page_works_as_printed(ada, capsys):
     code = re.findall("```python\n(.*?)```", page, re.DOTALL)[0].replace("assistants", POOL).replace("ada", ada.name)
     exec(code.replace("SandboxClient(", "SandboxClient(connection, "), {"connection": CONNECTION})
     assert re.fullmatch(r"\[Change\(type='D', path='plan.txt', [^)]*\)\]\nb'step one, step two'\n", capsys.readouterr().out)
+
+
+def test_a_sandbox_sleeps_and_wakes_for_any_replica(sandboxes, ada):
+    page = Path(os.environ["REPOSITORY"], "docs/tasks/sandbox-sdk.md").read_text()
+    [code] = [code for code in re.findall("```python\n(.*?)```", page, re.DOTALL) if "idle_timeout=" in code]
+    names = {"SandboxClient": partial(SandboxClient, CONNECTION), "Workspace": Workspace, "keys": KEYS}
+    exec(code.replace("assistants", POOL).replace("ada", ada.name), names)
+    first = names["sandbox"]
+    mounts = [KEYS, Workspace("app", "chat-7")]
+    second = sandboxes.create_sandbox(POOL, user=ada.name, mounts=mounts, labels={"version": "2"}, idle_timeout=300)
+    instance = first.instance_id()
+    assert second.instance_id() == instance
+    expire(first)
+    until(second.is_suspended)
+    assert output(second, "echo $(cat log) $API_KEY") == f"hello {ada.key}"
+    assert first.instance_id() == second.instance_id() != instance
+    Client(policy="coding-agent", namespace=NAMESPACE).delete_workspace("chat-7", user=ada.name)
+    with pytest.raises(NodeMountsError, match="WorkspaceNotFound"):
+        first.commands.run("true")
 
 
 def test_commands_have_the_current_keys_and_files_do_not(sandboxes, ada):
@@ -99,7 +119,7 @@ def test_the_clients_mounts_are_saved_at_the_end_and_continue(ada):
 
         with ThreadPoolExecutor() as threads:
             second, repeated = threads.map(sandboxes.create_sandbox, [POOL, POOL])
-        assert second is repeated
+        assert second.sandbox_id == repeated.sandbox_id
         winner, loser = second.fork(count=2)
         output(winner, "echo forked >>word")
         winner.patch(patch := io.BytesIO())

@@ -1,12 +1,11 @@
 """What can go wrong with forks and temporary workspaces. test_features.py has their main uses."""
 
 import asyncio
-import json
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
-from lab import KEYS, NAMESPACE, OPTIONS, POOL, claims, get, kubectl, output, until
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, claims, expire, get, kubectl, output, until
 from node_mounts import (
     CheckpointPinnedError,
     Client,
@@ -27,11 +26,6 @@ SCRATCH = Workspace("scratch", size="16Mi", temporary=True)
 def mounts():
     with Client(policy="coding-agent", namespace=NAMESPACE) as client:
         yield client
-
-
-def expire(sandbox):
-    expired = {"spec": {"lifecycle": {"shutdownTime": "2020-01-01T00:00:00Z"}}}
-    kubectl("patch", "sandboxclaim", sandbox.claim_name, "--type=merge", "-p", json.dumps(expired))
 
 
 def test_a_fork_has_all_that_a_workspace_has(sandboxes, mounts, ada):
@@ -120,7 +114,7 @@ def test_a_temporary_workspace_ends_only_with_its_last_sandbox(sandboxes, mounts
     holder = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[app])
     expired.terminate()
     with ThreadPoolExecutor() as threads:
-        waiting = threads.submit(sandboxes.create_sandbox, POOL, user=ada.name, mounts=[KEYS, app])
+        waiting = threads.submit(sandboxes.create_sandbox, POOL, user=ada.name, mounts=[KEYS, app], claim_name=ada.name)
         until(lambda: any("WorkspaceInUse" in str(o) and "keys" in str(o) for o in get("mountbindings")["items"]))
         holder.terminate()
     last = waiting.result()
