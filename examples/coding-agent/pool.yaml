@@ -36,11 +36,14 @@ spec:
         - name: sandbox
           image: python:3.11          # yours; it needs /bin/sh
           command: [/opt/node-mounts/node-mounts-sandbox, runtime, start, --volume=/home, --]
-          args: [/opt/node-mounts/sandboxd]
+          args: [/opt/node-mounts/sandboxd, --rest-port=24801, --grpc-port=24802]   # leaves 8080 and 9090 free
           env: [{name: HOME, value: /home/agent}]      # the mount with the target "agent", if there is one
           workingDir: /               # no mount exists yet
-          readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
-          livenessProbe: {httpGet: {path: /v1/health, port: 8080}, timeoutSeconds: 10, failureThreshold: 6}
+          ports:                      # the client finds them by their names
+            - {name: sandboxd-rest, containerPort: 24801}
+            - {name: sandboxd-grpc, containerPort: 24802}
+          readinessProbe: {httpGet: {path: /v1/health, port: sandboxd-rest}, periodSeconds: 1, timeoutSeconds: 10}
+          livenessProbe: {httpGet: {path: /v1/health, port: sandboxd-rest}, timeoutSeconds: 10, failureThreshold: 6}
           securityContext:            # with NET_RAW, a sandbox could intercept its neighbors' tokens
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

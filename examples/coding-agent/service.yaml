@@ -21,4 +21,4 @@ spec:
   podSelector: {matchLabels: {app: assistant}}
   ingress:
     - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: coding-agent}}}]
-      ports: [{port: 8080}, {port: 9090}]
+      ports: [{port: 24801}, {port: 24802}]

@@ -43,10 +43,13 @@ spec:
             - --state-dir=/.node-mounts/volumes/state
             - --
             - /.node-mounts/volumes/programs/sandboxd
-            - --rest-port=8080
-            - --grpc-port=9090
-          readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
-          livenessProbe: {httpGet: {path: /v1/health, port: 8080}, timeoutSeconds: 10, failureThreshold: 6}
+            - --rest-port=24801
+            - --grpc-port=24802
+          ports:                      # the client finds them by their names
+            - {name: sandboxd-rest, containerPort: 24801}
+            - {name: sandboxd-grpc, containerPort: 24802}
+          readinessProbe: {httpGet: {path: /v1/health, port: sandboxd-rest}, periodSeconds: 1, timeoutSeconds: 10}
+          livenessProbe: {httpGet: {path: /v1/health, port: sandboxd-rest}, timeoutSeconds: 10, failureThreshold: 6}
           securityContext:
             readOnlyRootFilesystem: true               # this concerns only the root image
             allowPrivilegeEscalation: true             # for sudo
@@ -84,4 +87,4 @@ spec:
   podSelector: {matchLabels: {app: any-image}}
   ingress:
     - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: coding-agent}}}]
-      ports: [{port: 8080}, {port: 9090}]
+      ports: [{port: 24801}, {port: 24802}]

@@ -6,6 +6,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -26,6 +27,8 @@ const binaryName = "node-mounts-sandbox"
 type options struct {
 	volume         string
 	terminationLog string
+	// shellStatus is the exit status of `runtime run`. As an error, it would add a line to the command's output.
+	shellStatus int
 }
 
 // Command returns the root command, for generating the reference documentation.
@@ -34,7 +37,11 @@ func Command() *cobra.Command { return newProgram("", &options{}) }
 // Main runs the command and returns its exit status. A successful exec does not return.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	var o options
-	err := cmdline.Run(newProgram(version, &o), args, stdout, stderr)
+	copies := make([]string, len(args)) // hideName overwrites the originals
+	for i, arg := range args {
+		copies[i] = strings.Clone(arg)
+	}
+	err := cmdline.Run(newProgram(version, &o), copies, stdout, stderr)
 	if status, isOfChild := errors.AsType[exitStatus](err); isOfChild {
 		return int(status)
 	}
@@ -43,7 +50,7 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 		cmdline.Print(&message, err, cmdline.Hint)
 		_ = o.writeTerminationMessage(message.String()) // outside a Pod, there is no such file
 	}
-	return cmdline.ExitCode(err)
+	return cmp.Or(cmdline.ExitCode(err), o.shellStatus)
 }
 
 func newProgram(version string, o *options) *cobra.Command {

@@ -147,8 +147,8 @@ func readFiles(dir string) (map[string]string, error) {
 	return files, nil
 }
 
-// execIn replaces this process with argv, in dir unless that is "".
-func execIn(dir string, as account, argv []string) error {
+// enter changes the user of this process, and its working directory unless dir is "".
+func enter(dir string, as account) error {
 	if dir != "" {
 		absolute, err := filepath.Abs(dir)
 		if err != nil {
@@ -162,7 +162,12 @@ func execIn(dir string, as account, argv []string) error {
 			return err
 		}
 	}
-	if err := as.become(); err != nil {
+	return as.become()
+}
+
+// execIn replaces this process with argv, in dir unless that is "".
+func execIn(dir string, as account, argv []string) error {
+	if err := enter(dir, as); err != nil {
 		return err
 	}
 	program, err := exec.LookPath(argv[0])

@@ -2,6 +2,7 @@ package sandbox_test
 
 import (
 	"fmt"
+	"log"
 	"os"
 	"path/filepath"
 	"testing"
@@ -23,8 +24,12 @@ const (
 
 func TestMain(m *testing.M) {
 	// Without arguments it is a helper of the simulated node, which executes the program later.
-	if len(os.Args) > 1 && filepath.Base(os.Args[0]) == filepath.Base(program) {
+	isProgram := filepath.Base(os.Args[0]) == filepath.Base(program) || os.Args[0] == "sandbox-helper"
+	if len(os.Args) > 1 && isProgram {
 		os.Exit(sandbox.Main("test", os.Args[1:], os.Stdout, os.Stderr))
+	}
+	if os.Args[0] == "holder" {
+		log.Fatal(runHolder(os.Args[1], os.Args[2]))
 	}
 	simnode.Main()
 	if err := simnode.Enter(); err != nil {

@@ -2,7 +2,6 @@ package sandbox
 
 import (
 	"errors"
-	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -18,11 +17,11 @@ func newRootCommands(o *options) *cobra.Command {
 with the target ` + rootfs.Target + `. examples/root/pool.yaml uses them.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cmdline.FlagError(cmd, errors.New("a command is required: start, check or processes"))
+			return cmdline.FlagError(cmd, errors.New("a command is required: start or check"))
 		},
 	}
 	cmd.AddCommand(newRootStart(o))
-	for _, tool := range []*cobra.Command{newRootCheck(), newRootProcesses(), newRootLayOut()} {
+	for _, tool := range []*cobra.Command{newRootCheck(), newRootLayOut()} {
 		tool.PersistentPreRun = o.runAsTool
 		cmd.AddCommand(tool)
 	}
@@ -50,23 +49,6 @@ func newRootCheck() *cobra.Command {
 		Short: "Fail unless this container runs the root image",
 		Args:  cobra.NoArgs,
 		RunE:  func(*cobra.Command, []string) error { return checkRootContainer() },
-	}
-}
-
-func newRootProcesses() *cobra.Command {
-	return &cobra.Command{
-		Use:   "processes",
-		Short: "List the processes that run in the root",
-		Long: `Print the ID and the name of each process whose program is not one of the root image's own.
-These keep the root from being rewound in this Pod.`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			processes, err := listRootProcesses()
-			for _, p := range processes {
-				fmt.Fprintln(cmd.OutOrStdout(), p)
-			}
-			return err
-		},
 	}
 }
 

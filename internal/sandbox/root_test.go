@@ -214,7 +214,7 @@ func TestACallForFilesGetsThePathsAndTheOwnerThatACommandWouldUse(t *testing.T) 
 	c := newRootContainer(t)
 	c.mount(rootfs.Config{User: "ada", WorkingDir: "/app"}, "srv/app/old")
 	must(t, errors.Join(os.Symlink("/srv/app", c.dir+"/app"), os.Symlink(grant.DefaultMountPath, c.dir+"/srv/app/keys")))
-	c.command("", nil, "--resolve=old").exits(0, `{"paths":["/srv/app/old"]}`)
+	c.command("", nil, "--resolve=old").exits(0, `{"paths":["/srv/app/old"],"mode":"0644"}`)
 	c.command("", nil, "--resolve=/eval.sh").exits(0, `{"paths":["/eval.sh"],"chown":["7:8","eval.sh"]}`)
 	c.command("", nil, "--resolve=keys", "--resolve=a/b/c", "--no-follow").exits(0, `{"paths":["/srv/app/keys","/srv/app/a/b/c"],"chown":["7:8","srv/app/a"]}`)
 	for _, path := range []string{"keys", "keys/new", "/run/file", "/proc/self/environ"} {

@@ -1,10 +1,12 @@
 package sandbox
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 
@@ -41,10 +43,10 @@ func newRuntime(o *options) *cobra.Command {
 the keys of that moment. examples/coding-agent/pool.yaml uses these commands.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cmdline.FlagError(cmd, errors.New("a command is required: init, start or run"))
+			return cmdline.FlagError(cmd, errors.New("a command is required: init, start, run or pause"))
 		},
 	}
-	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o), newRuntimeChown(o))
+	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o), newRuntimePause(o), newRuntimeChown(o), newRuntimeDiscard(o))
 	return cmd
 }
 
@@ -90,10 +92,11 @@ func newRuntimeStart(o *options) *cobra.Command {
 	var dir, stateDir string
 	cmd := &cobra.Command{
 		Use:   "start [flags] -- SANDBOXD [ARG...]",
-		Short: "Replace this process with sandboxd",
-		Long:  `Replace this process with sandboxd at once, and give it --root-dir and --auth-token-sha256.`,
-		Args:  cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, argv []string) error {
+		Short: "Run sandboxd, as the container's first process",
+		Long: `Start sandboxd at once, and give it --root-dir and --auth-token-sha256. Pass signals on
+to it, reap orphans, and exit with its status. In the root image, root start does those three.`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, argv []string) error {
 			digest, err := os.ReadFile(filepath.Join(dir, tokenDigestName))
 			if err == nil && len(digest) == 0 { // sandboxd would then serve everyone
 				err = errors.New("the file is empty")
@@ -108,14 +111,26 @@ func newRuntimeStart(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			flags := []string{"--root-dir=" + filepath.Join(stateDir, filesLinkName), "--auth-token-sha256=" + string(digest)}
-			// Go's flag package ignores the flags after an argument, so ours come first. In "/", it would keep a root in use.
-			return execIn(dir, podAccount(), slices.Concat(argv[:1], flags, argv[1:]))
+			flags := []string{"--root-dir=" + filesLinkName, "--auth-token-sha256=" + string(digest)}
+			// Go's flag package ignores the flags after an argument, so ours come first.
+			return runSandboxd(cmd.Context(), stateDir, exec.Command(argv[0], slices.Concat(flags, argv[1:])...))
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that init has filled")
 	cmd.Flags().StringVar(&stateDir, "state-dir", "/run/node-mounts", "a writable `directory`")
 	return cmd
+}
+
+// runSandboxd keeps our directories out of sandboxd's command line, where `pkill -f node` would match them.
+func runSandboxd(ctx context.Context, stateDir string, sandboxd *exec.Cmd) error {
+	sandboxd.Args[0] = filepath.Base(sandboxd.Path)
+	if err := enter(stateDir, podAccount()); err != nil {
+		return err
+	}
+	if isRootContainer() { // the launcher has started this process
+		return fmt.Errorf("exec %s: %w", sandboxd.Path, unix.Exec(sandboxd.Path, sandboxd.Args, os.Environ()))
+	}
+	return supervise(ctx, sandboxd, boundingSet(), func() error { return nil })
 }
 
 // initialFilesDir returns the --root-dir with which sandboxd starts. That must exist, and contain the workdir that follows, because

@@ -32,6 +32,8 @@ type filesPlan struct {
 	Paths []string `json:"paths"`
 	// Chown are the arguments of the `runtime chown` that must follow if the call creates its last path.
 	Chown []string `json:"chown,omitempty"`
+	// Mode is that of the regular file at the last path, in octal. Without it, sandboxd replaces any file with one of 0644.
+	Mode string `json:"mode,omitempty"`
 }
 
 // planInRoot is for a call whose workdir is the root. Relative paths start from dir.
@@ -53,6 +55,7 @@ func (c filesCall) planInRoot(dir string, creator account) (plan filesPlan, _ er
 		}
 		plan.Paths = append(plan.Paths, resolved)
 		plan.Chown = chownArguments("/", top, creator)
+		plan.Mode = modeOf(resolved)
 	}
 	return plan, nil
 }
@@ -60,8 +63,17 @@ func (c filesCall) planInRoot(dir string, creator account) (plan filesPlan, _ er
 // planInWorkdir is for a call whose workdir is another mount, at dir. sandboxd resolves its paths correctly.
 func (c filesCall) planInWorkdir(dir string, creator account) filesPlan {
 	last := c.paths[len(c.paths)-1]
-	_, top := resolve(filepath.Join(dir, strings.TrimPrefix(last, dir+"/")), c.noFollow)
-	return filesPlan{Paths: c.paths, Chown: chownArguments(dir, top, creator)}
+	resolved, top := resolve(filepath.Join(dir, strings.TrimPrefix(last, dir+"/")), c.noFollow)
+	return filesPlan{Paths: c.paths, Chown: chownArguments(dir, top, creator), Mode: modeOf(resolved)}
+}
+
+// modeOf returns filesPlan.Mode.
+func modeOf(path string) string {
+	info, err := os.Lstat(path)
+	if err != nil || !info.Mode().IsRegular() {
+		return ""
+	}
+	return fmt.Sprintf("%04o", info.Mode().Perm())
 }
 
 // resolve returns an absolute path without symlinks, as far as it exists. top is its first missing directory, or else the

@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,9 +10,14 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
@@ -38,6 +44,9 @@ type runtimeCommand struct {
 	asPodUser        bool
 	files            filesCall
 	marker           string // shows the client that the command has not run, and may be sent again
+	wait             time.Duration
+	truncate         bool
+	lock             *os.File // of lockCommands
 	stdout, stderr   io.Writer
 }
 
@@ -51,7 +60,8 @@ mounted. The Python client prefixes each command with this.
 
 The keys of all mounted Secrets become environment variables, except for those that
 cannot be one. sandboxd's files are confined to the mount --workdir. If $HOME is in the
-volume but not mounted, a scratch directory replaces it.
+volume but not mounted, a scratch directory replaces it. Background processes keep
+running after the shell's exit, and their later output is discarded.
 
 In the root image, the command gets the ENV and the USER of the root's image. If the root
 is the workdir, it starts in that image's WORKDIR.`,
@@ -69,23 +79,36 @@ is the workdir, it starts in that image's WORKDIR.`,
 			c.targets = targets
 			c.stdout = cmd.OutOrStdout()
 			c.stderr = cmd.ErrOrStderr()
-			return c.run(os.Getenv(commandVariable))
+			err := c.run(cmd.Context(), os.Getenv(commandVariable))
+			if status, isOfShell := errors.AsType[exitStatus](err); isOfShell {
+				o.shellStatus = int(status)
+				return nil
+			}
+			return err
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&c.workdir, "workdir", "", "the `target` that is the working directory; by default a scratch directory")
 	f.StringVar(&c.chdir, "chdir", "", "start in this `directory`, which may be relative to --workdir")
 	f.StringVar(&c.marker, "marker", "not started", "the `text` that starts the error if a target is not mounted")
+	f.DurationVar(&c.wait, "wait", time.Minute, "how long to wait for the end of a pause")
+	f.BoolVar(&c.truncate, "truncate", false, "omit the middle of an output that would not fit into 4 MiB")
 	f.StringArrayVar(&c.keep, "keep", nil, "a `variable` that no key replaces; repeatable")
 	f.StringVar(&c.runAs, "run-as", "", runAsUsage)
 	f.BoolVar(&c.asPodUser, "as-pod-user", false, "ignore the USER of the root's image")
-	f.StringArrayVar(&c.files.paths, "resolve", nil, "in a root, print how a call for files must name this `path`, and run nothing; repeatable")
+	f.StringArrayVar(&c.files.paths, "resolve", nil, "print how a call for files must name this `path`, and run nothing; repeatable")
 	f.BoolVar(&c.files.noFollow, "no-follow", false, "with --resolve, do not follow a symlink that is the last name")
 	return cmd
 }
 
-// run replaces this process with a shell. An empty script only prepares for a call for files.
-func (c runtimeCommand) run(script string) error {
+// run runs a script in a shell. An empty script only prepares for a call for files.
+func (c runtimeCommand) run(ctx context.Context, script string) (err error) {
+	waitCtx, cancel := context.WithTimeout(ctx, c.wait)
+	defer cancel()
+	if c.lock, err = lockCommands(waitCtx, c.stateDir, unix.LOCK_SH); err != nil {
+		return fmt.Errorf("%s: %w", c.marker, err)
+	}
+	defer c.lock.Close()
 	if isRootContainer() {
 		c.targets = append(c.targets, rootfs.Target)
 	}
@@ -101,17 +124,20 @@ func (c runtimeCommand) run(script string) error {
 		return nil
 	}
 	if isRootContainer() {
-		return c.runInRoot(script, dir, status)
+		return c.runInRoot(ctx, script, dir, status)
 	}
 	as, err := findAccount(c.runAs)
-	if err != nil || script == "" {
+	if err != nil {
 		return err
 	}
-	return c.exec(script, dir, as, status)
+	if script == "" {
+		return json.NewEncoder(c.stdout).Encode(c.files.planInWorkdir(dir, as))
+	}
+	return c.exec(ctx, script, dir, as, status)
 }
 
 // runInRoot applies the image's settings to a command or to a call for files. dir is the workdir.
-func (c runtimeCommand) runInRoot(script, dir string, status statusfile.Status) error {
+func (c runtimeCommand) runInRoot(ctx context.Context, script, dir string, status statusfile.Status) error {
 	r, err := openRoot()
 	if err != nil {
 		return err
@@ -129,7 +155,7 @@ func (c runtimeCommand) runInRoot(script, dir string, status statusfile.Status) 
 	case c.workdir == rootfs.Target:
 		dir = r.startDir(c.stderr)
 	}
-	return c.exec(script, dir, as, status)
+	return c.exec(ctx, script, dir, as, status)
 }
 
 func (c runtimeCommand) printFilesPlan(r root, dir string, creator account) error {
@@ -160,8 +186,8 @@ func (c runtimeCommand) prepareWorkdir() (dir string, err error) {
 	return dir, confineFiles(c.stateDir, dir)
 }
 
-// exec replaces this process with a shell that has the keys. A relative c.chdir starts from dir.
-func (c runtimeCommand) exec(script, dir string, as account, status statusfile.Status) error {
+// exec runs a shell that has the keys. A relative c.chdir starts from dir.
+func (c runtimeCommand) exec(ctx context.Context, script, dir string, as account, status statusfile.Status) error {
 	variables, err := c.variables(as, status)
 	if err != nil {
 		return err
@@ -173,7 +199,65 @@ func (c runtimeCommand) exec(script, dir string, as account, status statusfile.S
 	if filepath.IsAbs(c.chdir) {
 		dir = "/"
 	}
-	return execIn(filepath.Join(dir, c.chdir), as, []string{"/bin/sh", "-c", script})
+	dir = filepath.Join(dir, c.chdir)
+	shell := exec.Command("/bin/sh", "-c", script)
+	if _, err := unix.IoctlGetTermios(unix.Stdout, unix.TCGETS); err == nil { // a terminal's shell must lead its session
+		return execIn(dir, as, shell.Args)
+	}
+	hideName()
+	if err := enter(dir, as); err != nil {
+		return err
+	}
+	return c.relayOutput(ctx, shell)
+}
+
+// relayOutput runs the shell with pipes of its own (see runtime_output.go), and returns its exitStatus.
+func (c runtimeCommand) relayOutput(ctx context.Context, shell *exec.Cmd) error {
+	var written atomic.Int64
+	var relays []relay
+	for _, to := range []io.Writer{c.stdout, c.stderr} {
+		if c.truncate {
+			truncated := &truncator{to: to, written: &written}
+			defer truncated.flush()
+			to = truncated
+		}
+		r, err := startRelay(to)
+		if err != nil {
+			return err
+		}
+		relays = append(relays, r)
+	}
+	shell.Stdin, shell.Stdout, shell.Stderr = os.Stdin, relays[0].writer, relays[1].writer
+	result := c.runShell(ctx, shell)
+	if err := finishRelays(relays[0], relays[1]); err != nil {
+		return fmt.Errorf("pass on the command's output: %w", err)
+	}
+	return result
+}
+
+// runShell leaves the shell in this process group, to which sandboxd sends its signals. This process survives them,
+// except for SIGKILL.
+func (c runtimeCommand) runShell(ctx context.Context, shell *exec.Cmd) error {
+	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGQUIT) // ctx receives SIGINT and SIGTERM
+	if ctx.Err() != nil {
+		return errors.New("a signal has arrived before the command's start")
+	}
+	shell.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL} // in case it leaves the group
+	if err := shell.Start(); err != nil {
+		return err
+	}
+	if err := errors.Join(os.Chdir(c.stateDir), c.lock.Close()); err != nil {
+		return err
+	}
+	state, err := shell.Process.Wait()
+	if err != nil {
+		return err
+	}
+	// After `chmod -x .` or `rm -rf /run/*`, sandboxd could start no further command.
+	if unix.Access(filesLinkName, unix.X_OK) != nil {
+		_, _ = c.prepareWorkdir() // if the repair fails, the next command reports the cause
+	}
+	return exitError(state.Sys().(syscall.WaitStatus))
 }
 
 // checkMounts accepts a mount whose storage has failed: that concerns only the commands that use it.
@@ -193,8 +277,8 @@ func (c runtimeCommand) checkMounts() (statusfile.Status, error) {
 	return status, nil
 }
 
-// makeSearchable undoes a `chmod -x .` that an earlier Pod has saved. sandboxd starts every command in the workdir, so no
-// command could do that, and the workspace would be of no use in any sandbox.
+// makeSearchable undoes a `chmod -x .`. sandboxd starts every command in the workdir, so no later command could do that, and
+// the workspace would be of no use in any sandbox.
 func makeSearchable(dir string) error {
 	if err := unix.Access(dir, unix.X_OK); !errors.Is(err, unix.EACCES) {
 		return nil

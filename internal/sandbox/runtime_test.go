@@ -81,7 +81,7 @@ func TestTheRuntimeStartsOnlyWithTheDigestOfItsPodsToken(t *testing.T) {
 			t.Error("the token is not random")
 		}
 		previous = token
-		start().exits(0, fmt.Sprintf("--root-dir=%s/workdir --auth-token-sha256=%x --own", state, sha256.Sum256([]byte(token))))
+		start().exits(0, fmt.Sprintf("--root-dir=workdir --auth-token-sha256=%x --own", sha256.Sum256([]byte(token))))
 	}
 	must(t, os.Remove(terminationLog))
 	initialize(key, podUID).exits(1, "set --termination-log")

@@ -164,7 +164,7 @@ func (w rootWorld) testTinyRoots(t *testing.T, files string) {
 //
 //soak:only roots
 func TestARootSurvivesFailures(t *testing.T) {
-	newRootWorld(t).testTinyRoots(t, "test_root_failures.py")
+	newRootWorld(t).testTinyRoots(t, "test_root_failures.py test_processes.py")
 }
 
 // TestRootsKeepInstalledSoftware runs testdata/sdk/test_root_software.py on two nodes, with real distributions and

@@ -31,12 +31,9 @@ from ._errors import NodeMountsError
 from ._mounts import Root
 from ._types import Json
 from .sandboxes import AsyncSandbox, AsyncSandboxClient
-from .sandboxes._sdk import default_connection
 
 __all__ = ["Environment", "RuntimeRequestError", "UnsupportedTaskError"]
 
-# sandboxd's ports in the pool of docs/tasks/harbor.md. Tasks need its default ones, 8080 and 9090, for their servers.
-PORTS = {"rest_port": 24801, "grpc_port": 24802}
 # A claim expires so many seconds after its last renewal, in case Harbor is killed.
 LIFETIME = 3600
 RENEW_INTERVAL = 60
@@ -47,11 +44,9 @@ IMAGE_CONFIG = "/.node-mounts/root/.node-mounts/image.json"
 # A file in the trial's directory. A verifier that runs in a sandbox of its own must find it too.
 FAILURE_FILE = "sandbox-failure.txt"
 
-# sandboxd closes its pipes soon after a command exits, so SIGPIPE would kill a background server that logs a request.
-# The relays then discard the output. The command is not in this shell's arguments, where `pkill -f` would match it.
+# The command is not in this shell's arguments, where `pkill -f` would match it.
 WRAPPER = """
-relay() { command -p cat; command -p cat >/dev/null; }
-exec </dev/null > >(relay 2>/dev/null) 2> >(relay >&2 2>/dev/null)
+exec </dev/null
 set -- "$NODE_MOUNTS_SCRIPT"
 unset NODE_MOUNTS_SCRIPT
 "$0" -c "$1"
@@ -137,7 +132,6 @@ class Environment(BaseEnvironment):
         with self._failing_trial():
             # The mounts have no user, so a policy's limits for each user do not restrict the concurrent trials.
             self._client = AsyncSandboxClient(
-                default_connection().model_copy(update=PORTS),
                 policy=self.options.policy,
                 namespace=self.options.namespace,
                 shutdown_after_seconds=LIFETIME,

@@ -21,12 +21,16 @@ class FilesCall:
         if "destination" in self._query:
             self.paths.append(self._query["destination"])
         self.follows_symlink = method not in ("POST", "DELETE")
+        self._is_upload = method == "PUT"
         self.creates_files = method == "PUT" or self._action == COPY
 
-    def endpoint_with(self, paths: Sequence[str]) -> str:
-        """`paths` are either those of the call, or absolute."""
-        if paths == self.paths:
-            return urlunsplit(self._url)
-        encoded = "%2F" + quote(paths[0].removeprefix("/"))
-        query = self._query | {"destination": paths[1]} if len(paths) > 1 else self._query
-        return urlunsplit(self._url._replace(path=FILES_ENDPOINT + encoded + self._action, query=urlencode(query)))
+    def endpoint_with(self, paths: Sequence[str], mode: str | None = None) -> str:
+        """`paths` are either those of the call, or absolute. `mode` is that of the file which an upload replaces."""
+        url, query = self._url, dict(self._query)
+        if paths != self.paths:
+            url = url._replace(path=FILES_ENDPOINT + "%2F" + quote(paths[0].removeprefix("/")) + self._action)
+        if len(paths) > 1:
+            query["destination"] = paths[1]
+        if mode and self._is_upload:
+            query.setdefault("mode", mode)
+        return urlunsplit(url._replace(query=urlencode(query)))

@@ -1,13 +1,23 @@
 """Rewinds and promotes a workspace that a sandbox has mounted."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
-from .._errors import invalid_argument
+from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error
+from .._object_names import qualified
 from .._operations import Operations
-from .._types import Checkpoint, Rewound
+from .._types import Checkpoint, Process, Rewound
+from ._pause import pause
 from ._runtime import Runtime
+from ._session import find_checkpoint
+
+# How often a rewind is requested while the node finds a user of the workspace that the sandbox has not reported.
+ATTEMPTS = 3
+# How many processes an error names.
+MAX_NAMED = 10
 
 
 class Rewind:
@@ -32,8 +42,12 @@ class Rewind:
         session = self._session
         await session.load(self._remaining())  # it fails once the sandbox has ended
         target = session.target_of(target, checkpoint)
-        async with session.awake():
-            return await self._call().history.rewind(session.workspace_at(target), checkpoint, session.user)
+        workspace = session.workspace_at(target)
+        return await self._run(
+            target,
+            lambda: self._check_kept(checkpoint, target),
+            lambda: self._call().history.rewind(workspace, checkpoint, session.user),
+        )
 
     async def to_fork(self, winner: Any, target: str | None) -> Rewound:
         if not hasattr(winner, "_session"):
@@ -43,5 +57,62 @@ class Rewind:
         target = session.target_of(target)
         workspace = session.workspace_at(target)
         fork = await winner._session.checkpoint(None, target, self._remaining())
-        async with session.awake():
-            return await self._call().history.promote(workspace, fork, session.user)
+        return await self._run(
+            target,
+            lambda: self._check_related(fork, target),
+            lambda: self._call().history.promote(workspace, fork, session.user),
+        )
+
+    async def _run(
+        self, target: str, check: Callable[[], Awaitable[None]], request: Callable[[], Awaitable[Rewound]]
+    ) -> Rewound:
+        """`check` raises what the controller would refuse only after the processes have ended."""
+        if self._stop_processes:
+            await check()
+        paused = pause(self._runtime, target, self._stop_processes, self._remaining())
+        async with self._session.awake(), paused as (stopped, running):
+            try:
+                if running:
+                    raise self._busy_error(running, target)
+                return replace(await _repeat_while_busy(request), stopped=tuple(stopped))
+            except BaseException as error:
+                if stopped:
+                    error.add_note(f"These processes were ended: {_describe(stopped)}.")
+                raise
+
+    def _busy_error(self, running: Sequence[Process], target: str) -> NodeMountsError:
+        error = mount_error("WorkspaceBusy", f"processes use the workspace: {_describe(running)}", target)
+        if self._stop_processes:
+            error.remedy = "SIGKILL has not ended them. End the sandbox, and rewind in the next one."
+        else:
+            error.remedy = "Pass stop_processes=True to end them, or wait until they have finished."
+        return error
+
+    async def _check_kept(self, checkpoint: Checkpoint | int, target: str) -> None:
+        kept = await self._session.checkpoints(target, self._remaining())
+        find_checkpoint(kept, checkpoint, self._session.workspace_at(target))
+
+    async def _check_related(self, fork: Checkpoint, target: str) -> None:
+        workspaces = self._call().workspaces
+        own = await workspaces.get(self._session.workspace_at(target), self._session.user)
+        other = await workspaces.get(qualified(fork.namespace, fork.workspace), self._session.user)
+        name = own["metadata"]["name"]
+        parent = other["status"].get("parent", {})
+        is_own_fork = parent.get("name") == name
+        is_sibling = parent == own["status"].get("parent") and other["metadata"]["name"] != name
+        if not is_own_fork and not is_sibling:
+            problem = f"{fork.workspace} is not a fork of this workspace, nor of the same checkpoint as this workspace"
+            raise mount_error("RewindFailed", problem, target)
+
+
+async def _repeat_while_busy(request: Callable[[], Awaitable[Rewound]]) -> Rewound:
+    """A command uses the workdir for a moment before it notices the pause, and so does a call for files."""
+    for _ in range(ATTEMPTS - 1):
+        with suppress(WorkspaceBusyError):
+            return await request()
+    return await request()
+
+
+def _describe(processes: Sequence[Process]) -> str:
+    named = ", ".join(f"{process.pid} ({process.command})" for process in processes[:MAX_NAMED])
+    return named if len(processes) <= MAX_NAMED else f"{named} and {len(processes) - MAX_NAMED} more"

@@ -23,7 +23,7 @@ from .._types import Claim, Json
 from .._workspaces import warn_of_problems
 from ._paths import FILES_ENDPOINT, FilesCall
 from ._request import is_copy
-from ._sdk import result_of
+from ._sdk import ports_of, result_of
 from ._session import Session
 from ._token import token_of
 
@@ -136,7 +136,7 @@ class Runtime:
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
         """Sends a request to sandboxd's REST API. With a root, its paths and its files' owner are a command's."""
         chown = None
-        if ROOT_TARGET in self.session.required and endpoint.startswith(FILES_ENDPOINT):
+        if endpoint.startswith(FILES_ENDPOINT) and (method == "PUT" or ROOT_TARGET in self.session.required):
             endpoint, chown = await self._plan(FilesCall(method, endpoint))
         else:
             await self.prepare()
@@ -151,8 +151,8 @@ class Runtime:
     async def _plan(self, call: FilesCall) -> tuple[str, list[str] | None]:
         """Prepares for a call. Returns its endpoint, and the arguments of the `runtime chown` that must follow it."""
         flags = [f"--no-follow={not call.follows_symlink}", *(f"--resolve={path}" for path in call.paths)]
-        plan = json.loads(await self.prepare(flags=flags) or "{}")  # only the root image prints one
-        return call.endpoint_with(plan.get("paths", call.paths)), plan.get("chown") if call.creates_files else None
+        plan = json.loads(await self.prepare(flags=flags))
+        return call.endpoint_with(plan["paths"], plan.get("mode")), plan.get("chown") if call.creates_files else None
 
     async def start(self, command: str, timeout: float, env: Environment, flags: Sequence[str], **options: Any) -> Any:
         await self.prepare(timeout)
@@ -184,7 +184,8 @@ class Runtime:
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
     ) -> ExecutionResult:
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
-        script, env = self._wrap(command, env, flags, marker)
+        wait = (command_timeout or timeout) / 2  # a rewind's refusal must arrive before gRPC's deadline
+        script, env = self._wrap(command, env, [*flags, "--truncate", f"--wait={wait:f}s"], marker)
         result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
         if result.stderr == f"{marker}\n":
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
@@ -256,7 +257,7 @@ class Runtime:
             await self._warn_of_losses(timeout)
 
     def _connector_with(self, token: str | None, pod: Json) -> Any:
-        config = self._sdk.connection_config
+        config = self._sdk.connection_config.model_copy(update=ports_of(pod))
         if token:
             config = config.model_copy(update={"auth_token": SecretStr(token)})
         owners = pod["metadata"]["ownerReferences"]

@@ -10,6 +10,11 @@ from k8s_agent_sandbox.models import (
     SandboxdPodTunnelConnectionConfig,
 )
 
+from .._types import Json
+
+# The fields of a connection's configuration, by the names of the containerPorts that override them.
+PORT_FIELDS = {"sandboxd-rest": "rest_port", "sandboxd-grpc": "grpc_port"}
+
 
 async def result_of(call: Any) -> Any:
     """Returns the result of a method that either has blocked, or has returned an awaitable."""
@@ -21,3 +26,9 @@ def default_connection() -> SandboxConnectionConfig:
     if "KUBERNETES_SERVICE_HOST" in os.environ:
         return SandboxdInClusterConnectionConfig(mode="in-cluster-pod-ip")
     return SandboxdPodTunnelConnectionConfig()
+
+
+def ports_of(pod: Json) -> dict[str, int]:
+    """Returns the ports that a Pod declares for its sandboxd, as fields of a connection's configuration."""
+    ports = [port for container in pod["spec"]["containers"] for port in container.get("ports", [])]
+    return {PORT_FIELDS[port["name"]]: port["containerPort"] for port in ports if port.get("name") in PORT_FIELDS}

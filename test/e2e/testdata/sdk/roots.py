@@ -56,6 +56,7 @@ def own_template(name, *, with_packages=False):
     programs = {"name": "programs", "mountPath": "/opt/node-mounts"}
     container |= {"image": image(name), "command": ["/opt/node-mounts/sandboxd", "--root-dir=/"], "args": []}
     container |= {"volumeMounts": [programs], "imagePullPolicy": "IfNotPresent"}
+    container["ports"] = [{"name": "sandboxd-rest", "containerPort": 8080}]
     container["securityContext"]["readOnlyRootFilesystem"] = False
     del spec["securityContext"]["runAsUser"], spec["securityContext"]["runAsGroup"]
     spec |= {"initContainers": spec["initContainers"][:1], "volumes": [{"name": "programs", "emptyDir": {}}]}

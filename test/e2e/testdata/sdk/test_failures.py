@@ -100,9 +100,15 @@ def test_no_command_runs_without_its_mounts(sandboxes, ada):
     assert output(sandbox, "echo * $API_KEY") == f"work {ada.key}"
 
 
-def test_the_next_sandbox_can_enter_a_workdir_that_a_command_has_locked(sandboxes, ada):
+def test_a_rewind_or_the_next_sandbox_unlocks_a_workdir(sandboxes, ada):
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
-    output(sandbox, "touch work; chmod 600 .")
+    output(sandbox, "touch work")
+    good = sandbox.checkpoint()
+    lock = ("exec", sandbox.get_pod_name(), "-c", "sandbox", "--", "chmod", "600", "/home/app")
+    kubectl(*lock)
+    sandbox.rewind(good, stop_processes=True)
+    assert output(sandbox, "ls") == "work"
+    kubectl(*lock)
     with pytest.raises(NodeMountsError, match="WorkdirUnusable"):
         sandbox.commands.run("true")
     sandbox.terminate()

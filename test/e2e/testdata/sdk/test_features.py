@@ -100,9 +100,9 @@ async def cannot_call_another(attacker, victim):
     """The attacker gets its own token, which it could read from the memory of its sandboxd."""
     config = attacker.connector.connection_config
     request = f"wget -qO- --header 'Authorization: Bearer {config.auth_token.get_secret_value()}'"
-    assert (await attacker.commands.run(f"{request} http://127.0.0.1:8080/v1/files/")).exit_code == 0
+    assert (await attacker.commands.run(f"{request} http://127.0.0.1:24801/v1/files/")).exit_code == 0
     for command in (request, "wget -qO-"):
-        assert "401" in (await attacker.commands.run(f"{command} http://{await victim.get_pod_ip()}:8080/v1/files/")).stderr
+        assert "401" in (await attacker.commands.run(f"{command} http://{await victim.get_pod_ip()}:24801/v1/files/")).stderr
     with pytest.raises(RuntimeError, match="UNAUTHENTICATED"):
         k8s_agent_sandbox.SandboxClient(config).get_sandbox(victim.claim_name, NAMESPACE).commands.run("true")
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
-from lab import KEYS, OPTIONS, POOL, claims, kubectl, output, until
-from node_mounts import InvalidArgumentError, Root
+from lab import KEYS, OPTIONS, POOL, kubectl, output, until
+from node_mounts import InvalidArgumentError, Root, WorkspaceBusyError
 from node_mounts.sandboxes import AsyncSandboxClient
 from roots import IS_GVISOR, changes, compare_with_own_container, create, image, own_sandbox, root_of
 
@@ -85,25 +85,24 @@ def test_a_root_is_resumed_forked_and_rewound(sandboxes, ada):
     assert output(sandbox, "cat /etc/hostname") == sandbox.get_pod_name()
 
 
-def test_a_rewind_continues_in_another_pod_if_processes_hold_the_root(ada):
+def test_a_rewind_ends_the_processes_of_the_root(ada):
     async def main():
         async with AsyncSandboxClient(**OPTIONS, user=ada.name, mounts=[KEYS, ada.app, root_of()]) as sandboxes:
             sandbox = await sandboxes.create_sandbox(POOL)
             await sandbox.files.write("state", "good")
             good = await sandbox.checkpoint()
-            [before], pod = claims(), await sandbox.get_pod_name()
+            pod = await sandbox.get_pod_name()
             writer = "sh -c 'while :; do echo bad >/srv/app/state; sleep 0.01; done'"
             await sandbox.commands.run(
                 f"echo bad >state; echo kept >/mnt/datalayer/app/file; setsid {writer} >&- 2>&- &"
             )
 
-            rewound = await sandbox.rewind(good)
+            with pytest.raises(WorkspaceBusyError, match="(?s)echo bad.*stop_processes=True"):
+                await sandbox.rewind(good)
+            rewound = await sandbox.rewind(good, stop_processes=True)
+            assert "echo bad" in rewound.stopped[0].command
             seen = await sandbox.commands.run("echo $(cat state /mnt/datalayer/app/file /etc/hostname) $API_KEY")
-            assert seen.stdout == f"goodkept {await sandbox.get_pod_name()} {ada.key}\n"
-            [after] = claims()
-            assert await sandbox.get_pod_name() != pod
-            assert (after["metadata"]["name"], after["spec"]) == (sandbox.claim_name, before["spec"])
-            assert await sandboxes.create_sandbox(POOL) is sandbox
+            assert seen.stdout == f"goodkept {pod} {ada.key}\n"
             await sandbox.rewind(rewound.previous)
             assert await sandbox.files.read("state") in (b"bad\n", b"")  # the writer may have just truncated it
 

@@ -1,19 +1,12 @@
 """What can go wrong with a root, and the changes that its page offers."""
 
-from concurrent.futures import ThreadPoolExecutor
-
 import pytest
-from k8s_agent_sandbox.exceptions import SandboxNotReadyError
 from lab import KEYS, POOL, claims, get, kubectl, output, until
 from node_mounts import (
-    CheckpointNotFoundError,
     Client,
     Empty,
-    InvalidArgumentError,
     NodeMountsError,
-    PolicyDeniedError,
     Root,
-    Secret,
     Workspace,
     WorkspaceBusyError,
 )
@@ -41,70 +34,28 @@ def test_a_root_without_programs_is_rewound(sandboxes, ada):
     good = sandbox.checkpoint()
     start_daemon(sandbox)
     sandbox.commands.run("rm -rf /bin /etc /root /srv /tmp /var /.node-mounts/root/.n*/*")
-    sandbox.rewind(good)
+    assert [process.command for process in sandbox.rewind(good, stop_processes=True).stopped] == ["sleep 1000"]
     assert output(sandbox, "cat file; grep -c db.test /etc/hosts") == "work\n1"
 
 
-def test_a_rewind_does_not_move_if_that_would_lose_something(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of(keep_last=3), Empty("scratch", size="64Mi"))
-    output(sandbox, "echo only copy >/mnt/datalayer/scratch/file; echo 1 >state")
-    first = sandbox.checkpoint()
-    output(sandbox, "echo 2 >state")
-    second = sandbox.checkpoint()
-    start_daemon(sandbox)
-    pod = sandbox.get_pod_name()
-    with pytest.raises(WorkspaceBusyError, match="sleep.*the copy at scratch"):
-        sandbox.rewind(second)
-    sandbox.unmount("scratch")
-    with pytest.raises(WorkspaceBusyError, match="the copy at scratch"):
-        sandbox.rewind(second)
-    Client(policy="coding-agent", namespace=sandbox.namespace).discard(sandbox, "scratch", user=ada.name)
-    with pytest.raises(WorkspaceBusyError, match="could displace"):
-        sandbox.rewind(first)
-    with pytest.raises(CheckpointNotFoundError):
-        sandbox.rewind(1000)
-
-    output(sandbox, "killall sleep")
-    until(lambda: "sleep" not in output(sandbox, "ps -o comm"))
-    sandbox.rewind(first)
-    assert output(sandbox, "cat state /etc/hostname") == f"1\n{pod}"
-
-
-def test_a_rewind_does_not_move_away_from_a_volume_of_the_pod(sandboxes, ada):
-    template = pod_template()
-    template["spec"]["volumes"].append({"name": "results", "emptyDir": {}})
-    template["spec"]["containers"][0]["volumeMounts"].append({"name": "results", "mountPath": "/results"})
-    with cold_pool("results", template) as pool:
-        sandbox = create(sandboxes, ada, root_of(), pool=pool)
-        good = sandbox.checkpoint("nothing yet")
-        start_daemon(sandbox)
-        with pytest.raises(WorkspaceBusyError, match="its volume results"):
-            sandbox.rewind(good)
-        sandbox.terminate()
-
-
-def test_a_promotion_moves_and_keeps_the_temporary_workspaces(sandboxes, ada):
-    scratch = Workspace("scratch", size="16Mi", temporary=True)
-    sandbox = create(sandboxes, ada, scratch, Root(image=image("tiny"), size="64Mi", temporary=True))
+def test_a_promotion_ends_the_processes_of_all_users_and_keeps_the_other_mounts(sandboxes, ada):
+    sandbox = create(sandboxes, ada, Root(image=image("tiny"), size="64Mi", temporary=True))
     fork = sandbox.fork()
-    output(fork, "echo forked | tee state >/mnt/datalayer/scratch/file")
-    good = fork.checkpoint()
-    start_daemon(fork)
-    fork.rewind(good)
-    output(sandbox, "echo own >/mnt/datalayer/scratch/file")
-    start_daemon(sandbox)
-    pod = sandbox.get_pod_name()
-    with pytest.raises(InvalidArgumentError, match="is not a fork of"):
-        sandbox.promote(sandbox)
-    assert sandbox.get_pod_name() == pod
+    output(fork, "echo forked >state")
+    sandbox.mount(Empty("scratch", size="16Mi"))
+    output(sandbox, "echo only copy >/mnt/datalayer/scratch/file")
+    daemons = [int(output(sandbox, "sleep 1000 & echo $!", cwd="/run", run_as=user)) for user in ("root", "db")]
+    assert [process.pid for process in sandbox.promote(fork, stop_processes=True).stopped] == daemons
+    assert output(sandbox, "cat state /mnt/datalayer/scratch/file") == "forked\nonly copy"
+    assert restarts(sandbox.get_pod_name()) == 0
 
-    sandbox.promote(fork)
-    assert sandbox.get_pod_name() != pod
-    sandboxes.get_sandbox(sandbox.claim_name).mount(scratch)
-    assert output(sandbox, "cat state /mnt/datalayer/scratch/file") == "forked\nown"
-    sandbox.terminate()
-    fork.terminate()
-    assert ada.workspaces() == set()
+
+def test_a_workspace_beside_the_root_loses_only_its_own_processes(sandboxes, ada):
+    sandbox = create(sandboxes, ada, ada.app, root_of())
+    good = sandbox.checkpoint("nothing yet", target="app")
+    inside, outside = (output(sandbox, "sleep 1000 & echo $!", cwd=cwd, run_as="db") for cwd in ("/mnt/datalayer/app", "/"))
+    assert [process.pid for process in sandbox.rewind(good, stop_processes=True).stopped] == [int(inside)]
+    assert output(sandbox, "pidof sleep") == outside
 
 
 def test_a_rewind_without_the_sdk_is_refused_or_cuts_a_busy_root_off(sandboxes, ada):
@@ -119,61 +70,6 @@ def test_a_rewind_without_the_sdk_is_refused_or_cuts_a_busy_root_off(sandboxes, 
             client.rewind("tiny", good, user=ada.name)
     files = output(sandbox, "grep -q db.test /etc/hosts && ls", timeout=180).split()
     assert files == (["VERSION"] if IS_GVISOR else ["VERSION", "mistake"])
-
-
-def start_move(threads, sandbox, checkpoint):
-    """Returns once the rewind has deleted the claim."""
-    start_daemon(sandbox)
-    uid = get("sandboxclaim", sandbox.claim_name)["metadata"]["uid"]
-    rewind = threads.submit(sandbox.rewind, checkpoint)
-    until(lambda: rewind.done() or uid not in str(claims()))
-    return rewind
-
-
-def test_a_move_delays_commands_and_leaves_a_failed_mount_behind(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of())
-    good = sandbox.checkpoint("nothing yet")
-    output(sandbox, "touch mistake")
-    kubectl("annotate", "sandboxclaim", sandbox.claim_name, "example.org/ticket=7")
-    with pytest.raises(PolicyDeniedError):
-        sandbox.mount(Secret("other", "not-allowed"))
-    with ThreadPoolExecutor() as threads:
-        rewind = start_move(threads, sandbox, good)
-        assert output(sandbox, "ls", timeout=300) == "VERSION"
-        rewind.result()
-    assert claims()[0]["metadata"]["annotations"]["example.org/ticket"] == "7"
-
-
-def test_a_mount_that_fails_in_the_next_pod_does_not_hide_the_rewind(sandboxes, ada):
-    sandbox = create(sandboxes, ada, KEYS, root_of())
-    good = sandbox.checkpoint("nothing yet")
-    output(sandbox, "touch mistake")
-    with ThreadPoolExecutor() as threads:
-        kubectl("delete", "secret", f"{ada.name}-keys")
-        with pytest.raises(NodeMountsError, match="(?s)SecretRefused.*The rewind has happened"):
-            start_move(threads, sandbox, good).result()
-    sandbox.unmount("keys")
-    assert output(sandbox, "ls") == "VERSION"
-
-
-def test_a_move_does_not_undo_a_termination(sandboxes, ada):
-    sandbox = create(sandboxes, ada, root_of())
-    with ThreadPoolExecutor() as threads:
-        rewind = start_move(threads, sandbox, sandbox.checkpoint("nothing yet"))
-        sandbox.terminate()
-        assert isinstance(rewind.exception(), SandboxNotReadyError | NodeMountsError | None)
-    assert claims() == []
-
-
-def test_a_rewind_moves_although_the_pool_is_empty(sandboxes, ada):
-    with cold_pool("empty", pod_template()) as pool:
-        sandbox = create(sandboxes, ada, root_of(), pool=pool)
-        good = sandbox.checkpoint("nothing yet")
-        output(sandbox, "touch mistake /run/old-pod")
-        start_daemon(sandbox)
-        sandbox.rewind(good)
-        assert output(sandbox, "ls . /run") == ".:\nVERSION\n\n/run:\ndb\nlock"
-        sandbox.terminate()
 
 
 def test_a_root_survives_a_restart_of_the_container_and_an_eviction(sandboxes, ada):

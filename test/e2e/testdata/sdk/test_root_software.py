@@ -92,8 +92,8 @@ def test_installed_software_and_a_database_survive_a_move_a_rewind_and_a_fork(sa
         timeout=LONG,
     )
     pod = sandbox.get_pod_name()
-    sandbox.rewind(good, timeout=LONG)
-    assert sandbox.get_pod_name() != pod
+    sandbox.rewind(good, stop_processes=True, timeout=LONG)
+    assert sandbox.get_pod_name() == pod
     check_everything(sandbox, rows=50000)
     output(sandbox, "service postgresql restart", timeout=LONG)
 

@@ -42,7 +42,7 @@ def opens_as_key(sandbox, user, value):
 
 def opens_as_token(address, value):
     headers = {"Authorization": f"Bearer {''.join(value.split())}"}
-    return requests.get(f"http://{address}:8080/v1/files/", headers=headers).ok
+    return requests.get(f"http://{address}:24801/v1/files/", headers=headers).ok
 
 
 def test_nothing_that_the_agent_or_a_controller_can_read_opens_a_sandbox(sandboxes, ada):
