@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/rest"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 )
 
@@ -79,6 +80,22 @@ func (c *Users) deleteSandbox(ctx context.Context, s *Sandbox) error {
 		return fmt.Errorf("delete the SandboxClaim %s/%s: %w", s.Namespace, s.Name, err)
 	}
 	return nil
+}
+
+// EndSandbox deletes the SandboxClaim, if any, that the Python package has created with the workspace as its workdir. Call
+// it after deleting the workspace, which that sandbox would keep mounted.
+func (c *Workspaces) EndSandbox(ctx context.Context, w *v1alpha1.Workspace) error {
+	user := w.Spec.User
+	if w.Spec.Author != nil {
+		user = ""
+	}
+	// Names.to_claim in python/src/node_mounts/_object_names.py derives the same name.
+	name := fmt.Sprintf("workspace-%.16x", sha256.Sum256([]byte(w.Spec.PolicyName()+"/"+w.Name+"/"+user)))
+	err := ofClaims(c.api.Delete(), w.Namespace).Name(name).Do(ctx).Error()
+	if err == nil || apierrors.IsNotFound(err) || apierrors.IsForbidden(err) { // not every caller uses agent-sandbox
+		return nil
+	}
+	return fmt.Errorf("end the sandbox of the workspace %s: %w", w.Name, err)
 }
 
 func ofClaims(r *rest.Request, namespace string) *rest.Request {

@@ -31,7 +31,8 @@ func newDelete() *cobra.Command {
 With --retain, the files are retained for some days instead, as after kubectl delete. That is
 refused for a temporary workspace, and a purge is refused while the workspace has forks.
 
-A workspace that a Pod has is deleted once it is unmounted. Copies of a snapshot stay mounted.`,
+A workspace that a Pod has is deleted once it is unmounted. A sandbox whose workdir it is
+ends. Copies of a snapshot stay mounted.`,
 		Example: `  node-mounts delete workspace ada
   node-mounts delete snapshot deps-installed --retain`,
 		Args:      cmdline.ArgsBetween(2, 2, "workspace or snapshot, and a NAME"),
@@ -74,6 +75,9 @@ func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name
 		remove = workspaces.DeleteAndRetain
 	}
 	if err := remove(ctx, w); err != nil {
+		return err
+	}
+	if err := workspaces.EndSandbox(ctx, w); err != nil {
 		return err
 	}
 	if o.wait {

@@ -20,6 +20,7 @@ type pythonReason struct{ reason, meaning, remedy string }
 
 func sandboxReasons() []pythonReason {
 	return []pythonReason{
+		{"PoolNotFound", "The namespace has no SandboxWarmPool with this name, or lacks that pool's SandboxTemplate.", "Check the pool's name and namespace=; `kubectl get sandboxwarmpools,sandboxtemplates` lists them."},
 		{"PodFailed", "The sandbox's Pod cannot run, and waiting will not help. The message names the cause.", "Remove that cause, which is usually in the pool's template, and repeat the call."},
 		{"CommandTimeout", "The command has not ended within its timeout, and was killed. Its output is lost.", "Pass a longer timeout=, or use commands.start() for a long command or a server."},
 		{"CommandInterrupted", "The sandbox's container or the connection was lost while a command ran. The command is not repeated.", "Check what the command has done before you repeat it. instance_id() shows whether the processes are gone."},

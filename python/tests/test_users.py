@@ -11,6 +11,7 @@ from kubernetes import config
 
 from node_mounts import Client, InvalidArgumentError, Workspace
 from node_mounts._api import CLAIMS
+from node_mounts._object_names import Names
 from node_mounts._users import USER_LABEL, user_digest
 from node_mounts.sandboxes import SandboxClient
 
@@ -137,3 +138,12 @@ def test_a_deletion_needs_neither_agent_sandbox_nor_a_right_to_its_claims(
     delete_as("ada")
     delete_as("admin")
     assert [warning for warning in recwarn if warning.category is UserWarning] == []
+
+
+def test_the_cli_ends_the_sandbox_of_a_workspace_that_it_deletes(served: Cluster, mounts: Client, pod: str) -> None:
+    workspace = new_workspace("work")
+    mounts.mount(pod, workspace, user="è").unmount()
+    name = add_sandbox(served, "è", name=Names("assistants", "è").to_claim(workspace.name))
+    arguments = ["delete", "workspace", workspace.name, "--user=è", "--policy=assistants"]
+    subprocess.run([required("NODE_MOUNTS_CLI"), *arguments, "--kubeconfig", served.kubeconfig], check=True)
+    assert name not in claims(served)

@@ -103,6 +103,10 @@ def response_error(status: int | None, body: str | bytes | None) -> ApiError:
         reason = "BadRequest"
     is_transient = not status or status == 429 or status >= 500
     error = api_error("Unavailable" if is_transient else reason, message)
+    if reason == "Forbidden" and "exceeded quota" in message:
+        error.remedy = "Delete other such objects, or raise the namespace's ResourceQuota."
+    elif reason == "Forbidden" and f'{SANDBOXES.group}" in the namespace' in message:
+        error.remedy = "Check the namespace, and give the account that right, as in examples/coding-agent/account.yaml."
     error.causes = details.get("causes", ())
     return error
 

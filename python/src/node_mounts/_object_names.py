@@ -1,7 +1,6 @@
 """Derives the names of the workspaces and snapshots of a service's users, as docs/reference/object-names.md defines."""
 
 import hashlib
-import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -57,7 +56,7 @@ class Names:
 
     def to_claim(self, workspace: str) -> str:
         """Returns the name of this user's SandboxClaim whose workdir is the workspace."""
-        identity = json.dumps([self.policy, self.user, self.to_object(workspace)])
+        identity = f"{self.policy}/{self.to_object(workspace)}/{self.user or ''}"  # as in client/sandboxes.go
         return "workspace-" + hashlib.sha256(identity.encode()).hexdigest()[:32]
 
 

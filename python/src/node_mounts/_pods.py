@@ -6,7 +6,7 @@ Both pass that package's testdata/problems.yaml.
 
 import re
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from ._api import Api, find_condition, unless_not_found
 from ._errors import ApiError, MountError, NodeMountsError, WaitTimeoutError
@@ -19,6 +19,8 @@ MAX_QUOTE = 500
 # A container that has restarted so often, and whose last run was so short, is taken to fail at every start.
 CRASH_LOOP_RESTARTS = 2
 SHORT_RUN = timedelta(seconds=10)
+# An exit within this time explains a broken connection.
+RECENT = timedelta(seconds=15)
 
 _PULL_REASONS = re.compile("Image|RegistryUnavailable|SignatureValidationFailed")
 _PULL_BACKOFF = re.compile(r'^Back-off pulling image "[^"]*": \w+: ')
@@ -32,6 +34,7 @@ class Problem:
     cause: str
     remedy: str
     is_lasting: bool = False  # whether waiting is futile
+    is_usual: bool = False  # whether every Pod passes through this state while it starts
 
     def error(self, name: str) -> NodeMountsError:
         """Returns the error for the Pod or the claim with this name. Unless the problem lasts, it is a timeout."""
@@ -93,9 +96,21 @@ def pod_problem(pod: Json) -> Problem | None:
     events = "`kubectl describe pod` shows its events"
     if find_condition(pod, "PodReadyToStartContainers", "False"):
         remedy = f"check that its ConfigMaps and Secrets exist: {events}"
-        return Problem("kubelet has not set up the Pod's volumes and network", remedy)
+        return Problem("kubelet has not set up the Pod's volumes and network", remedy, is_usual=True)
     if unready := find_condition(pod, "Ready", "False"):
-        return Problem(f"the Pod is not ready ({_quote(unready.get('message', 'its node does not respond'))})", events)
+        cause = _quote(unready.get("message", "its node does not respond"))
+        return Problem(f"the Pod is not ready ({cause})", events, is_usual=True)
+    return None
+
+
+def recent_loss(pod: Json) -> Problem | None:
+    """Returns what has just ended a Pod's processes, even if its container is running again."""
+    if (problem := pod_problem(pod)) and not problem.is_usual:
+        return problem
+    for container in pod["status"].get("containerStatuses", []):
+        end = container["state"].get("terminated") or container.get("lastState", {}).get("terminated", {})
+        if end.get("finishedAt") and datetime.now(UTC) - datetime.fromisoformat(end["finishedAt"]) < RECENT:
+            return _exit_problem(pod, container, end)
     return None
 
 
@@ -106,9 +121,9 @@ def _container_problem(pod: Json, container: Json) -> Problem | None:
     last_exit = container.get("lastState", {}).get("terminated")
     subject = f"the container {container['name']}"
     if last_exit and reason in ("CrashLoopBackOff", "RunContainerError"):
-        return exit_problem(pod, container, last_exit)
+        return _exit_problem(pod, container, last_exit)
     if state.get("terminated", {}).get("exitCode"):
-        return exit_problem(pod, container, state["terminated"])
+        return _exit_problem(pod, container, state["terminated"])
     if reason in ("", "ContainerCreating", "PodInitializing"):
         return None
     if _PULL_REASONS.search(reason):
@@ -121,7 +136,7 @@ def _container_problem(pod: Json, container: Json) -> Problem | None:
     return Problem(cause, "correct the Pod's spec, or create what it refers to", is_lasting)
 
 
-def exit_problem(pod: Json, container: Json, end: Json) -> Problem:
+def _exit_problem(pod: Json, container: Json, end: Json) -> Problem:
     """Describes one exit of a container. `container` is its status."""
     subject = f"the container {container['name']}"
     keeps_failing = container.get("restartCount", 0) >= CRASH_LOOP_RESTARTS

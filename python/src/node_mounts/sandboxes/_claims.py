@@ -19,6 +19,7 @@ from .._mounts import Mount, check_mounts, with_object_names
 from .._object_names import Names
 from .._operations import Operations
 from .._types import Checkpoint
+from ._failures import with_reasons
 from ._lease import has_expired
 from ._opening import Check, Opening
 from ._request import IfExists, Request, check_seconds, claim_spec
@@ -159,7 +160,8 @@ class Claims:
         if warmpool not in (None, session.request.spec["warmPoolRef"]["name"]):
             raise invalid_argument("warmpool_name", f"the SandboxClaim {name} is from another pool than {warmpool}")
         if not session.sandbox_name:
-            await result_of(self._sdk.k8s_helper.resolve_sandbox_name(name, namespace, timeout))
+            with with_reasons():
+                await result_of(self._sdk.k8s_helper.resolve_sandbox_name(name, namespace, timeout))
         await session.attach(timeout)
         if self._mounts and not session.entries:  # its creator has died before it could mount
             await session.mount(self._mounts, timeout)

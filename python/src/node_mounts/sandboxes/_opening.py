@@ -1,6 +1,5 @@
 """Gets a claim with its mounts, for create_sandbox, a fork or a wake. ADR 79 has the design."""
 
-import math
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -18,9 +17,9 @@ from .._mounts import ROOT_TARGET, Workspace, generated_names
 from .._operations import Operations
 from .._retained import until_deleted
 from .._types import Json
+from ._failures import until_ready
 from ._lease import has_ended, has_expired, shutdown_time
 from ._request import STARTING_LABEL, WORKDIR_LABEL, IfExists, Request, digest
-from ._sdk import result_of
 from ._session import Session, bindings_of, check_user, not_this_users
 from ._temporary import delete_generated
 
@@ -108,11 +107,7 @@ class Opening:
         return session
 
     async def _until_ready(self, session: Session) -> None:
-        claim = session.lease.object
-        name, namespace, uid, version = (claim["metadata"][k] for k in ("name", "namespace", "uid", "resourceVersion"))
-        seconds = math.ceil(self._remaining())
-        wait = self._sdk.k8s_helper.wait_for_claim_ready
-        await result_of(wait(name, namespace, seconds, version, expected_uid=uid, initial_claim=claim))
+        await until_ready(self._sdk.k8s_helper, self._api, session.lease.object)
 
     async def _find(self, api: Api) -> Json | None:
         with unless_not_found():

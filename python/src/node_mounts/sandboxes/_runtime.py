@@ -21,6 +21,7 @@ from .._mounts import ROOT_TARGET
 from .._reasons import Reason
 from .._types import Claim, Json
 from .._workspaces import warn_of_problems
+from ._failures import command_timeout_error, interruption, raise_if_pod_fails, warn_if_killed, with_reasons
 from ._paths import FILES_ENDPOINT, FilesCall
 from ._request import is_copy
 from ._sdk import ports_of, result_of
@@ -141,7 +142,8 @@ class Runtime:
         else:
             await self.prepare()
         async with self.session.in_use():
-            response = await result_of(self.connector.send_request(method, endpoint, *args, **options))
+            with with_reasons():
+                response = await result_of(self.connector.send_request(method, endpoint, *args, **options))
         if chown:
             result = await self.run_tool(["runtime", "chown", "--", *chown], PREPARE_TIMEOUT)
             if result.exit_code != 0:
@@ -176,7 +178,7 @@ class Runtime:
                 raise api_error("Forbidden", str(error), remedy) from error
             raise _NotStartedError(str(error)) from error
         except RuntimeError as error:
-            self._raise_if_known(error)
+            self._raise_if_known(error, timeout)
             await self.raise_if_interrupted(error)
             raise
 
@@ -191,9 +193,10 @@ class Runtime:
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:
             raise _NotStartedError(refusal.strip(), "NotMounted")
+        warn_if_killed(self.session, result.exit_code)
         return result
 
-    def _raise_if_known(self, error: RuntimeError) -> None:
+    def _raise_if_known(self, error: RuntimeError, timeout: float) -> None:
         """Raises _NotStartedError, or an error with a reason, in place of the SDK's."""
         self._is_connected = False
         if not isinstance(cause := error.__cause__, grpc.RpcError):
@@ -204,6 +207,8 @@ class Runtime:
             raise _NotStartedError("sandboxd refuses the token in its Pod's status", "TokenRefused") from error
         if code == grpc.StatusCode.PERMISSION_DENIED:
             raise mount_error("WorkdirUnusable", f"sandboxd cannot start a shell in the workdir: {details}") from error
+        if code == grpc.StatusCode.DEADLINE_EXCEEDED:
+            raise command_timeout_error(timeout) from error
         lacks_workdir = code == grpc.StatusCode.NOT_FOUND
         # gRPC has the same code for a connection that breaks while the command runs.
         never_connected = code == grpc.StatusCode.UNAVAILABLE and details.startswith("failed to connect")
@@ -217,8 +222,7 @@ class Runtime:
         cause = error.__cause__
         if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.UNAVAILABLE:
             self._is_connected = False
-            message = f"the sandbox {self.session.claim.name} has lost its container or its connection during a command"
-            raise mount_error("CommandInterrupted", message) from error
+            raise await interruption(self.session, self._pod_uid) from error
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
@@ -228,6 +232,8 @@ class Runtime:
             for status in binding.with_state("Failed"):
                 if status["target"] in self.session.required and not binding.is_in_place(status["target"]):
                     raise mount_error(status["reason"], status.get("message", ""), status["target"]) from cause
+        if cause.reason == "RuntimeUnreachable":
+            await raise_if_pod_fails(self.session, deadline)
         if time.monotonic() < deadline:
             return
         for binding in bindings:

@@ -245,6 +245,10 @@ class Session:
         finally:
             release()
 
+    @property
+    def can_wake(self) -> bool:
+        return bool(self._wakes_with)
+
     async def notice_sleep(self, timeout: float) -> None:
         """Precedes a wake that must not rely on the known expiry, because another client may have deleted the claim."""
         if self._wakes_with:

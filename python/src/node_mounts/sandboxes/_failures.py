@@ -1,0 +1,130 @@
+"""Gives the SDK's failures a reason, their cause and a remedy."""
+
+import logging
+import math
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
+from typing import Any
+
+from k8s_agent_sandbox import exceptions as sdk
+
+from .._api import Api, response_error
+from .._errors import ApiError, MountError, NodeMountsError, mount_error, timeout_error
+from .._pods import POLL_INTERVAL, Problem, pod_problem, raise_problem, recent_loss
+from .._reasons import REMEDIES
+from .._scope import get_claim
+from .._types import Claim, Json
+from ._sdk import result_of
+from ._session import Session
+
+# How long an interrupted command waits for kubelet to report the cause.
+REPORT_TIMEOUT = 5
+# The exit status of a process that has received SIGKILL.
+KILLED = 137
+
+log = logging.getLogger("node_mounts")
+
+
+# These three are also instances of the class that the SDK raises, which its adapters may catch.
+class _PoolNotFoundError(ApiError, sdk.SandboxWarmPoolNotFoundError):
+    pass
+
+
+class _TemplateNotFoundError(ApiError, sdk.SandboxTemplateNotFoundError):
+    pass
+
+
+class _CommandTimeoutError(MountError, RuntimeError):
+    pass
+
+
+@contextmanager
+def with_reasons() -> Iterator[None]:
+    """Translates the exceptions of a call of the SDK."""
+    try:
+        yield
+    except sdk.SandboxWarmPoolNotFoundError as error:
+        raise _PoolNotFoundError("PoolNotFound", str(error), REMEDIES["PoolNotFound"]) from None
+    except sdk.SandboxTemplateNotFoundError as error:
+        raise _TemplateNotFoundError("PoolNotFound", str(error), REMEDIES["PoolNotFound"]) from None
+    except sdk.SandboxClaimFailedError as error:
+        raise mount_error("PodFailed", str(error)) from error
+    except sdk.SandboxRequestError as error:
+        if error.status_code != HTTPStatus.INSUFFICIENT_STORAGE:
+            raise
+        full = mount_error("NoSpace", "the file was not written, because its mount is full")
+        full.remedy = "Delete some files, or mount it with a larger size=."
+        raise full from error
+    except Exception as error:
+        if (status := getattr(error, "status", None)) and (body := getattr(error, "body", None)):
+            raise response_error(status, body) from error  # an ApiException of either Kubernetes client
+        raise
+
+
+async def until_ready(helper: Any, api: Api, claim: Json) -> None:
+    """Runs the SDK's wait for a claim in short steps, and looks for a problem of its Pod between them."""
+    name, namespace, uid = (claim["metadata"][key] for key in ("name", "namespace", "uid"))
+    reference = Claim(name, namespace, uid)
+    logged = None
+    while True:
+        seconds = max(1, min(2 * POLL_INTERVAL, math.ceil(api.deadline - time.monotonic())))
+        arguments = name, namespace, seconds, claim["metadata"]["resourceVersion"]
+        with with_reasons(), suppress(TimeoutError):
+            try:
+                await result_of(helper.wait_for_claim_ready(*arguments, expected_uid=uid, initial_claim=claim))
+            except sdk.SandboxClaimFailedError:
+                await raise_problem(api, reference, is_overdue=False)
+                raise
+            return
+        is_overdue = time.monotonic() >= api.deadline
+        problem = await raise_problem(api, reference, is_overdue=is_overdue)
+        if is_overdue:
+            raise timeout_error("PodNotReady", f"the SandboxClaim {name} is not ready")
+        if problem and problem != logged:
+            log.log(logging.INFO if problem.is_usual else logging.WARNING, "The sandbox %s waits: %s", name, problem)
+            logged = problem
+        claim = await get_claim(api, reference)
+
+
+async def raise_if_pod_fails(session: Session, deadline: float) -> None:
+    """Raises why a command cannot reach its Pod, if that lasts or the time is up."""
+    pod = await session.read_pod(deadline - time.monotonic())
+    if not pod or not (problem := pod_problem(pod)):
+        return
+    will_be_replaced = session.can_wake and pod["status"]["phase"] == "Failed"
+    if (problem.is_lasting and not will_be_replaced) or time.monotonic() >= deadline:
+        raise problem.error(pod["metadata"]["name"])
+
+
+async def interruption(session: Session, pod_uid: str | None) -> NodeMountsError:
+    """Returns the error for a command that has lost its connection to this Pod."""
+    message = f"the sandbox {session.claim.name} has lost its container or its connection during a command"
+    with suppress(ApiError):  # the caller must learn in any case that the command may have run
+        if loss := await _until_reported(session, pod_uid):
+            message += f": {loss}"
+    return mount_error("CommandInterrupted", message)
+
+
+async def _until_reported(session: Session, pod_uid: str | None) -> Problem | None:
+    deadline = time.monotonic() + REPORT_TIMEOUT
+    while time.monotonic() < deadline:
+        pod = await session.read_pod(0)
+        if not pod or pod["metadata"]["uid"] != pod_uid:
+            return Problem("its Pod was deleted or evicted", "its workspaces continue in the next Pod")
+        if loss := recent_loss(pod):
+            return loss
+        await session.sleep(POLL_INTERVAL / 2)
+    return None
+
+
+def command_timeout_error(seconds: float) -> NodeMountsError:
+    message = f"the command has timed out after {seconds:g} seconds"
+    return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
+
+
+def warn_if_killed(session: Session, exit_code: int) -> None:
+    """Where the kernel kills one process for lack of memory, and not its container, Kubernetes records nothing."""
+    if exit_code == KILLED:
+        log.warning("A command in %s was killed. The usual cause is the pool's memory limit.", session.claim.name)
