@@ -17,26 +17,36 @@ from agent import Agent
 from cluster import NAMESPACE, Cluster, adas, required
 from repository import URL
 
-from node_mounts import Change, Client, InvalidArgumentError, MountError, PatchSummary, PolicyDeniedError, Workspace
+from node_mounts import (
+    Change,
+    Client,
+    InvalidArgumentError,
+    MountError,
+    PatchSummary,
+    PolicyDeniedError,
+    Workspace,
+    WorkspaceWarning,
+)
 
 COMMIT = "a" * 40
 HOSTILE = "\x1b[2J\x9b2J\r\u202e"
-BASE = {".gitignore": "*.log\n", "README": "base\n", "src/main": "zero\n"}
+BASE = {".git/HEAD": COMMIT, ".gitignore": "*.log\n", "README": "base\n", "src/main": "zero\n"}
 TURNS = [
     {"note": "one", "files": {"src/main": "one\n", "draft": "draft\n"}},
     {"note": f"two{HOSTILE}", "files": {"src/main": f"two{HOSTILE}\n", "run.log": "", HOSTILE: ""}},
 ]
+PULLED = {".git/HEAD": "b" * 40, "README": "upstream\n"}
 
 
 @pytest.fixture
-def workspace(mounts: Client, agent: Agent, served: Cluster) -> str:
-    """The fake agent stores nothing, so this gives its workspace BASE and TURNS afterwards."""
+def workspace(mounts: Client, agent: Agent, served: Cluster, request: pytest.FixtureRequest) -> str:
+    """The fake agent stores nothing, so this gives its workspace BASE, and TURNS or the parameter, afterwards."""
     name = "ws-" + secrets.token_hex(4)
     mounts.mount(agent.pod, Workspace("work", name, git=URL, ref=COMMIT, size="64Mi"), user="ada").unmount()
     directory = (
         served.store / NAMESPACE / served.call("GET", served.path("workspaces", adas(name)))["status"]["storeID"]
     )
-    history = json.dumps({"url": URL, "commit": COMMIT, "git": BASE, "turns": TURNS})
+    history = json.dumps({"url": URL, "commit": COMMIT, "git": BASE, "turns": getattr(request, "param", TURNS)})
     subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "history", history, directory], check=True)
     return name
 
@@ -65,6 +75,23 @@ def test_any_checkpoint_is_read_and_compared(either: Client, workspace: str, tmp
 
     either.export(tar := io.BytesIO(), workspace=workspace, checkpoint=first, since=second, user="ada")
     assert b'{"path":"run.log","type":"D"}' in tar.getvalue()
+
+
+@pytest.mark.parametrize("workspace", [[{"files": PULLED}, {"files": PULLED | {"own": ""}}]], indirect=True)
+def test_a_comparison_across_a_pull_warns(either: Client, served: Cluster, workspace: str) -> None:
+    problem = """the changes in "./" may include upstream's"""
+    with pytest.warns(WorkspaceWarning, match=f"(?s)UpstreamChanges.*{workspace}: {problem}.*since="):
+        assert problem in str(either.diff(workspace=workspace, user="ada").warning)
+    with pytest.warns(WorkspaceWarning, match="UpstreamChanges"):
+        assert problem in str(either.patch(io.BytesIO(), workspace=workspace, user="ada").warning)
+    command = [required("NODE_MOUNTS_CLI"), "diff", "--workspace", workspace, "--policy=assistants", "--user=ada"]
+    env = os.environ | {"KUBECONFIG": served.kubeconfig_of("service")}
+    for flags in ([], ["--patch"]):
+        assert f"warning: {problem}" in on_a_terminal(command + flags, env)
+
+    pulled, _ = either.checkpoints(workspace, user="ada")
+    own = either.diff(workspace=workspace, since=pulled, user="ada")
+    assert (own, own.warning) == ([Change("A", "own")], None)
 
 
 def test_a_read_that_cannot_be_served_says_why(mounts: Client, workspace: str) -> None:

@@ -71,9 +71,15 @@ func selectNode(n *node.Node) string {
 // of the Pods' spec, or empty.
 func (w sdkWorld) startPool(t *testing.T, name, setting string) {
 	t.Helper()
+	w.startPoolOf(t, sandboxImage, name, setting)
+}
+
+// startPoolOf is startPool for any image.
+func (w sdkWorld) startPoolOf(t *testing.T, image, name, setting string) {
+	t.Helper()
 	manifest, err := os.ReadFile("../../examples/coding-agent/pool.yaml")
 	must(t, err)
-	pool := strings.NewReplacer("python:3.11", sandboxImage, "name: assistants", "name: "+name, "name: assistant", "name: "+name).Replace(string(manifest))
+	pool := strings.NewReplacer("python:3.11", image, "name: assistants", "name: "+name, "name: assistant", "name: "+name).Replace(string(manifest))
 	pool = strings.Replace(pool, "    spec:\n", "    spec:\n      "+setting+"\n", 1)
 	guideUser{w: w.world}.kubectl(t, pool, "apply", "-f", "-")
 	w.warmUp(t, name, 3)
@@ -109,5 +115,8 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 		})
 	}
 	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, "test_root.py") })
+	if soak.Enabled() {
+		t.Run("Git", w.testGitPage)
+	}
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }

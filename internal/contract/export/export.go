@@ -29,6 +29,9 @@ type Result struct {
 	Message string `json:"message,omitempty"` // without a Reason, a warning for people
 	// Ignored is the number of changes that a diff or a patch has left out for lack of Options.Ignored.
 	Ignored int `json:"ignored,omitempty"`
+	// Upstream is set if a diff or a patch may include the changes of other commits, as after `git pull`. It is the part
+	// of Message that names the directory.
+	Upstream string `json:"upstream,omitempty"`
 }
 
 // Checkpoint is a line of the format [Checkpoints].

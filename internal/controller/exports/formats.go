@@ -175,8 +175,18 @@ func (r *read) writeDiff(ctx context.Context, w io.Writer) error {
 		_, err := w.Write(c.Line())
 		return err
 	})
-	r.ignored = summary.Git + summary.Ignored
+	r.summarize(summary)
 	return err
+}
+
+// summarize adds the summary of a diff or a patch to the result.
+func (r *read) summarize(summary diff.Summary) {
+	r.ignored = summary.Git + summary.Ignored
+	if summary.Upstream == "" {
+		return
+	}
+	r.upstream = fmt.Sprintf("the changes in %.200q may include upstream's, from a Git command such as pull, merge or submodule update", summary.Upstream)
+	r.warnf("%s: for a patch that applies upstream, compare with a checkpoint of upstream's files, as docs/tasks/use-git.md shows", r.upstream)
 }
 
 func (r *read) writePatch(ctx context.Context, w io.Writer) error {
@@ -191,7 +201,7 @@ func (r *read) writePatch(ctx context.Context, w io.Writer) error {
 	if errors.Is(err, layer.ErrTooLarge) {
 		return fmt.Errorf("%w: export a tar instead", err)
 	}
-	r.ignored = summary.Git + summary.Ignored
+	r.summarize(summary)
 	if summary.Omissions > 0 {
 		r.warnf("the patch has omissions (%d), which its last lines list", summary.Omissions)
 	}

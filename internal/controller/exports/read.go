@@ -27,6 +27,7 @@ type read struct {
 	// These go into the result.
 	warnings []string
 	ignored  int
+	upstream string
 }
 
 func (r *read) close() {

@@ -17,13 +17,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
 )
 
-// Summary counts what a result does not have.
+// Summary describes what a result does not show.
 type Summary struct {
 	// Git and Ignored are the changed files that the filter has left out: those in a .git, and those that the base's
 	// .gitignore files ignore.
 	Git, Ignored int
 	// Omissions are the changes that cannot be shown or applied. The result lists each.
 	Omissions int
+	// Upstream is a directory whose changes may include those of other commits, as after `git pull`, or "". It ends with
+	// a slash, and the sandbox chooses it.
+	Upstream string
 }
 
 // The reasons for omissions, in addition to those of package layer.
@@ -51,7 +54,7 @@ func Changes(ctx context.Context, from, to *view.View, f Filter, report func(vie
 	}}
 	err := w.run(ctx, from, to, f)
 	w.leftOut.Omissions = omissions
-	return w.leftOut, err
+	return w.summary(), err
 }
 
 // change is a difference at one path. If a directory replaces anything else or is replaced, there are two.
@@ -148,6 +151,15 @@ type walker struct {
 	// has only files that are left out never is.
 	pending []change
 	leftOut Summary
+	// reported counts the calls of report.
+	reported int
+	upstream upstreamFinder
+}
+
+func (w *walker) summary() Summary {
+	s := w.leftOut
+	s.Upstream = w.upstream.found
+	return s
 }
 
 func (w *walker) run(ctx context.Context, from, to *view.View, f Filter) (err error) {
@@ -167,6 +179,7 @@ func (w *walker) run(ctx context.Context, from, to *view.View, f Filter) (err er
 		return err
 	}
 	root.scope = w.rules.root
+	w.upstream = upstreamFinder{from: from, to: to}
 	return w.walk(ctx, root)
 }
 
@@ -174,6 +187,7 @@ func (w *walker) run(ctx context.Context, from, to *view.View, f Filter) (err er
 func (w *walker) report(c change) error {
 	changes := append(w.pending, c)
 	w.pending = nil
+	w.reported++
 	for _, c := range changes {
 		if err := w.emit(c); err != nil {
 			return err
@@ -183,13 +197,18 @@ func (w *walker) report(c change) error {
 }
 
 func (w *walker) walk(ctx context.Context, dir directory) error {
-	return w.views.Entries(ctx, dir.before, dir.after, func(name string, before, after *view.Node) error {
+	reportedBefore := w.reported
+	err := w.views.Entries(ctx, dir.before, dir.after, func(name string, before, after *view.Node) error {
 		p := pair{path.Join(dir.path, name), before, after}
 		if w.findsRenames && !view.SameDirectory(before, after) {
 			return w.compareWithRenames(ctx, dir, p)
 		}
 		return w.compare(ctx, dir, p)
 	})
+	if err != nil || w.reported == reportedBefore {
+		return err
+	}
+	return w.upstream.inspect(ctx, dir.pair)
 }
 
 // compareWithRenames is compare for a path from which or to which a directory may have been moved.

@@ -92,7 +92,7 @@ func (p *patcher) walk(ctx context.Context, from, to *view.View, f Filter) (Summ
 		return p.add(ctx, c)
 	}
 	err := w.run(ctx, from, to, f)
-	return w.leftOut, err
+	return w.summary(), err
 }
 
 func (p *patcher) add(ctx context.Context, c change) error {

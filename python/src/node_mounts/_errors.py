@@ -94,7 +94,7 @@ class ApiError(NodeMountsError):
 
 
 class WorkspaceWarning(UserWarning):
-    """The call has succeeded, but changes or checkpoints are lost, saves fail, or a root lacks a directory."""
+    """The call has succeeded, but changes or checkpoints are lost, saves fail, or a diff includes a pull."""
 
     def __init__(self, problem: NodeMountsError) -> None:
         super().__init__(problem)

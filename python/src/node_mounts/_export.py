@@ -9,6 +9,7 @@ import random
 import secrets
 import tempfile
 import time
+import warnings
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
@@ -19,7 +20,7 @@ from urllib.parse import urlencode
 
 from ._api import EXPORTS, Api
 from ._checkpoints import parse_checkpoint, select_checkpoint
-from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
+from ._errors import ApiError, WorkspaceWarning, api_error, invalid_argument, mount_error, timeout_error
 from ._object_names import Names, object_name
 from ._scope import find_access, split_name
 from ._types import Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
@@ -73,11 +74,18 @@ class Export:
     async def diff(self, *, ignored: bool) -> Diff:
         lines, result = await self._download_lines("diff", {"ignored": "true"} if ignored else {})
         changes = [Change(c["type"], _text(c, "path"), _text(c, "from") or None, c.get("reason")) for c in lines]
+        self._warn_of_upstream(result)
         return Diff(changes, result.get("ignored", 0), result.get("message"))
 
     async def patch(self, to: Output, *, ignored: bool) -> PatchSummary:
         result = await self._download_to(to, "patch", {"ignored": "true"} if ignored else {})
+        self._warn_of_upstream(result)
         return PatchSummary(result.get("ignored", 0), result.get("message"))
+
+    def _warn_of_upstream(self, result: Json) -> None:
+        if message := result.get("upstream"):
+            _, name, _ = self._source()
+            warnings.warn(WorkspaceWarning(mount_error("UpstreamChanges", f"{name}: {message}")), stacklevel=1)
 
     async def write(self, to: Output, path: str | None, git: bool) -> str | None:
         if path is None:
