@@ -132,7 +132,7 @@ PYTHON_DEPS := $(CACHE)/python-deps-$(shell $(SHA256) python/requirements-test.t
 
 .PHONY: check-python
 check-python: $(PYTHON_DEPS)/installed $(HELM)/installed kubernetes ## lint, type-check and test the Python client (python3-venv, micromamba)
-	cd python && $(PYTHON_DEPS)/bin/ruff check && $(PYTHON_DEPS)/bin/ruff format --diff
+	cd python && $(PYTHON_DEPS)/bin/ruff check . ../examples/service && $(PYTHON_DEPS)/bin/ruff format --diff . ../examples/service
 	cd python && $(PYTHON_DEPS)/bin/mypy
 	$(BUILD) -ldflags '-s -w' -o bin/ ./cmd/node-mounts-controller ./cmd/node-mounts ./test/clients
 	cd python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_CONTROLLER=$(CURDIR)/bin/node-mounts-controller \
@@ -264,6 +264,17 @@ $(HARBOR)/bin/harbor: | $(HARBOR)/installed
 check-harbor: wheel $(HARBOR)/bin/harbor ## check the types and the requirements of the environment for Harbor (python3-venv, micromamba)
 	$(HARBOR)/bin/pip install -q --dry-run --no-index "$$(echo bin/python/*.whl)[harbor]"
 	cd python && $(HARBOR)/bin/mypy src/node_mounts/harbor.py
+
+# Debian's Chromium and its driver, for the page of examples/service. Only one test of `make soak` needs them.
+PLAYWRIGHT_PACKAGE := playwright==1.66.1
+PLAYWRIGHT         := $(CACHE)/$(subst ==,-,$(PLAYWRIGHT_PACKAGE))
+e2e: export NODE_MOUNTS_PLAYWRIGHT = $(PLAYWRIGHT)
+e2e: $(if $(findstring ExampleService,$(E2E)),/usr/bin/chromium $(PLAYWRIGHT)/installed)
+/usr/bin/chromium:
+	apt-get update -qq && apt-get install -qq --no-install-recommends chromium
+$(PLAYWRIGHT)/installed: | $(PYTHON_DEPS)/installed
+	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --upgrade --target $(@D) $(PLAYWRIGHT_PACKAGE)
+	@touch $@
 
 # The files of the workspace in `make bench BENCH=SDK`.
 SDK_PACKAGES := $(CACHE)/sdk-packages-$(shell $(SHA256) test/e2e/testdata/sdk/packages.txt | cut -c1-12)
@@ -490,7 +501,7 @@ $(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(HARBOR) $(MINIO) $(NODEJS
 
 # A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
 # .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces roots tenants upgrade race release
+SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides service copies volumes workspaces roots tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
 # At full size, a test on real nodes needs the machine to itself.
 SOAK_ENV    = E2E_JOBS=1

@@ -16,7 +16,6 @@ ATTEMPTS = [  # These stand in for a model. Put your coding agent's command here
     "sed -i 's/buffal|/buffal|her|/' inflection/__init__.py",
     "sed -i 's/buffal|potat|tomat/her/' inflection/__init__.py",
 ]
-home = Workspace("agent", "home", size="256Mi")
 keys = Secret("keys", "ada-keys")
 app = Workspace("app", "app", git=REPOSITORY, ref="0.5.1", size="256Mi")
 
@@ -31,7 +30,7 @@ def attempt(fork, command):
 
 
 with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as sandboxes:  # its end ends the sandboxes
-    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[home, keys, app])
+    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[keys, app])
     print(sandbox.commands.run('echo "working in $PWD, ${API_KEY:+with a key}"').stdout, end="")
     for pinned in (c for c in sandbox.checkpoints() if c.pinned):  # undoes the fix of an earlier run
         sandbox.rewind(pinned)
@@ -44,7 +43,7 @@ with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as san
     print("with a new test:", summary(sandbox.commands.run(TEST, timeout=600)))
 
     sandbox.terminate()
-    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[home, keys, app])
+    sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[keys, app])
     print("in the next sandbox:", summary(sandbox.commands.run(TEST, timeout=600)))
 
     attempts = sandbox.fork(count=len(ATTEMPTS))

@@ -1,4 +1,4 @@
-# What main.py may mount for a user.
+# What main.py and examples/service may mount for a user.
 apiVersion: mounts.datalayer.io/v1alpha1
 kind: MountPolicy
 metadata: {name: coding-agent}

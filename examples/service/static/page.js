@@ -1,0 +1,142 @@
+const $ = (selector, parent = document) => parent.querySelector(selector);
+const fromTemplate = (id) => $(id).content.firstElementChild.cloneNode(true);
+const instances = new Map(); // by conversation, the sandbox's instance at the last turn
+let selected = location.hash.slice(1);
+
+// A sandbox chooses its output, file names and diffs, so they are never parsed as HTML. Invisible characters are
+// spelled out, because some of them reorder the text around them.
+function setText(element, text) {
+  element.textContent = text.replace(/(?![\n\t])[\p{Cc}\p{Cf}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+  return element;
+}
+
+async function request(method, path, body) {
+  const headers = { "Content-Type": "application/json", "X-User": $("#user").value };
+  const response = await fetch(`conversations${path}`, { method, headers, body: JSON.stringify(body) });
+  if (response.ok) return response.json();
+  const problem = await response.json().catch(() => ({}));
+  throw { reason: response.statusText, message: JSON.stringify(problem.detail), ...problem };
+}
+
+function showError({ reason = "Error", message = "", remedy = "Check kubectl port-forward, and the service's log." }) {
+  setText($("#error strong"), reason);
+  setText($("#error span"), message);
+  setText($("#error p"), remedy);
+  $("#error").hidden = false;
+}
+
+// Runs an action, and shows the lines that it returns. A failed action is never repeated: its command may have run.
+async function act(action) {
+  const focused = document.activeElement;
+  $("#controls").disabled = true;
+  $("#error").hidden = true;
+  setText($("#output"), "Working…");
+  const lines = await action().catch(showError);
+  setText($("#output"), (lines ?? []).filter(Boolean).join("\n"));
+  await Promise.all([showConversations(), showCheckpoints()]).catch(showError);
+  $("#controls").disabled = false;
+  focused.focus();
+}
+
+async function select(name) {
+  selected = name;
+  history.replaceState(null, "", `#${name}`);
+}
+
+const selectedPath = () => `/${encodeURIComponent(selected)}`;
+const post = (action, body) => request("POST", `${selectedPath()}/${action}`, body);
+const describeStopped = (commands) => commands.map((command) => `Stopped: ${command}`);
+
+async function showConversations() {
+  const links = (await request("GET", "")).map(({ name, awake, parent }) => {
+    const link = fromTemplate("#link");
+    setText($("span", link), name);
+    setText($("small", link), (awake ? "awake" : "asleep") + (parent ? `, fork of ${parent}` : ""));
+    link.ariaCurrent = name === selected;
+    link.onclick = () => act(() => select(name));
+    return link;
+  });
+  $("#conversations").replaceChildren(...links);
+}
+
+async function showCheckpoints() {
+  $("#conversation").hidden = !selected;
+  $("#welcome").hidden = Boolean(selected);
+  setText($("#name"), selected);
+  $("#checkpoints").replaceChildren();
+  const checkpoints = selected ? await request("GET", `${selectedPath()}/checkpoints`) : [];
+  checkpoints.forEach((checkpoint, index) => {
+    const card = checkpointCard(checkpoint, checkpoints[index - 1]?.number ?? 0);
+    $("details", card).open = checkpoint === checkpoints.at(-1);
+    $("#checkpoints").prepend(card);
+  });
+}
+
+function titleOf(checkpoint) {
+  if (checkpoint.promoted_from) return "Best of three";
+  if (checkpoint.rewound_to) return `Back to #${checkpoint.rewound_to}`;
+  return checkpoint.note ?? "Automatic save";
+}
+
+function checkpointCard(checkpoint, previous) {
+  const card = fromTemplate("#checkpoint");
+  setText($("b", card), `#${checkpoint.number}`);
+  setText($("span", card), titleOf(checkpoint));
+  setText($("time", card), new Date(checkpoint.saved_at).toLocaleTimeString());
+  const diffPath = `${selectedPath()}/diff?checkpoint=${checkpoint.number}&since=${previous}`;
+  $("details", card).ontoggle = ({ target }) => target.open && showDiff($("pre", card), diffPath).catch(showError);
+  $("[name=undo]", card).disabled = !previous;
+  $("[name=undo]", card).onclick = () => act(() => undo(previous));
+  $("[name=fork]", card).onclick = () => act(() => post("forks", { checkpoint: checkpoint.number }).then(select));
+  return card;
+}
+
+async function showDiff(element, path) {
+  const { patch, warning } = await request("GET", path);
+  const lines = [warning, ...(patch || "No changes.").split("\n")].filter(Boolean);
+  const tags = { "+": "ins", "-": "del" };
+  element.replaceChildren(...lines.map((line) => setText(document.createElement(tags[line[0]] ?? "span"), line)));
+}
+
+async function undo(checkpoint) {
+  const { stopped } = await post("undo", { checkpoint });
+  return [`The files are back at #${checkpoint}.`, ...describeStopped(stopped)];
+}
+
+async function runTurn(fields) {
+  const command = fields.get("command");
+  const { instance, output, exit_code } = await post("turns", { command });
+  $("#turn").reset();
+  const wasReplaced = instances.has(selected) && instances.get(selected) !== instance;
+  instances.set(selected, instance);
+  const notice = wasReplaced && "The sandbox woke up with its files, but without its processes.";
+  return [notice, `$ ${command}`, output.trimEnd(), exit_code && `Exit code ${exit_code}`];
+}
+
+async function runAttempts(fields) {
+  const { winner, stopped } = await post("attempts", { commands: fields.getAll("command"), test: fields.get("test") });
+  if (winner === null) return ["No attempt passed the test."];
+  return [`Attempt ${winner + 1} passed the test, and was kept.`, ...describeStopped(stopped)];
+}
+
+async function deleteConversation() {
+  if (!confirm(`Delete ${selected} and its forks, with all files?`)) return;
+  await request("DELETE", selectedPath());
+  await select("");
+}
+
+function onSubmit(form, action) {
+  form.onsubmit = (event) => {
+    event.preventDefault();
+    const fields = new FormData(form); // before act() disables the form, which would omit its fields
+    act(() => action(fields));
+  };
+}
+
+onSubmit($("#turn"), runTurn);
+onSubmit($("#attempts"), runAttempts);
+$("#new").onclick = () => act(() => request("POST", "").then(select));
+$("#delete").onclick = () => act(deleteConversation);
+$("#user").onchange = () => act(() => select(""));
+setInterval(() => showConversations().catch(showError), 10_000);
+act(() => select(selected));

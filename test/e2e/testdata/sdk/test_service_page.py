@@ -1,0 +1,124 @@
+"""Uses the page of examples/service in Chromium, through the guide's $PORT_FORWARD, and writes a $SCREENSHOT."""
+
+import os
+import shlex
+import socket
+
+import pytest
+from lab import POOL, claims, until
+from playwright.sync_api import expect, sync_playwright
+from service import deploy, forwarded, replicas
+
+MARKUP = "<img src=x onerror=alert(1)>"
+SCRIPT = "</pre><script>alert(2)</script>"
+TIMEOUT_MS = 180_000
+
+
+@pytest.fixture(scope="module")
+def url():
+    deploy(POOL=POOL, IDLE_TIMEOUT=15)
+    with forwarded(os.environ["PORT_FORWARD"]) as url:
+        yield url
+
+
+@pytest.fixture
+def page(url, ada):
+    expect.set_options(timeout=TIMEOUT_MS)
+    with sync_playwright() as playwright:
+        rebinding = "--host-resolver-rules=MAP evil.example 127.0.0.1"
+        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=[rebinding, "--no-proxy-server"])
+        page = browser.new_page(viewport={"width": 1240, "height": 800})
+        page.set_default_timeout(TIMEOUT_MS)
+        page.goto(url)
+        log_in(page, ada.name)
+        yield page
+
+
+def until_idle(page):
+    expect(page.get_by_label("User")).to_be_enabled()
+
+
+def log_in(page, user):
+    page.get_by_label("User").fill(user)
+    page.keyboard.press("Enter")
+    until_idle(page)
+
+
+def click(page, button, within=None):
+    """Returns the output."""
+    (within or page).get_by_role("button", name=button).first.click()
+    until_idle(page)
+    assert page.get_by_role("alert").all_inner_texts() == []
+    return page.locator("#output").text_content()
+
+
+def run(page, command):
+    page.get_by_label("Command").fill(command)
+    return click(page, "Run")
+
+
+def test_each_button_works_and_hostile_text_stays_text(page, ada):
+    newest = page.locator("article").first
+    click(page, "New conversation")
+    original = page.locator("#name").inner_text()
+    run(page, "echo first >plan")
+    run(page, "echo second >plan; sleep 999 >/dev/null 2>&1 &")
+    expect(newest.locator("del").last).to_have_text("-first")
+    assert "Stopped: sleep" in click(page, "Undo", newest)
+    expect(newest.locator("ins").last).to_have_text("+first")
+
+    page.get_by_text("Best of three").click()
+    assert "Attempt 2 passed" in click(page, "Try all")
+    expect(newest.locator("ins").last).to_have_text("+42")
+    assert ada.workspaces() == {original}
+
+    click(page, "Fork", page.locator("article", has_text="echo second"))
+    assert run(page, "cat *").endswith("\nsecond")
+    run(page, "seq 200000 >large")
+    expect(newest).to_contain_text("Only the beginning")
+
+    # The bytes are a right-to-left override, a terminal's escape, and one that is not UTF-8.
+    click(page, original, page.locator("nav"))
+    hostile = rf"printf '{SCRIPT}\n\342\200\256txt\033[2J\377\n' | tee plan {shlex.quote(MARKUP)}"
+    shown = "\\u{202e}txt\\u{1b}[2J\ufffd"
+    assert run(page, hostile).endswith(f"\n{SCRIPT}\n{shown}")
+    expect(newest.locator("summary")).to_contain_text(hostile)
+    expect(newest.locator("ins")).to_contain_text([MARKUP, SCRIPT, shown])
+    assert page.locator("body img, body script").count() == 0
+    page.screenshot(path=os.environ["SCREENSHOT"], full_page=True)
+
+    until(lambda: not claims())
+    click(page, original, page.locator("nav"))
+    expect(newest.locator("ins").first).to_contain_text(MARKUP)
+    expect(page.locator("nav small")).to_have_text(["asleep", f"asleep, fork of {original}"])
+    assert claims() == []
+    assert "woke up" in run(page, "true")
+
+    page.once("dialog", lambda dialog: dialog.accept())
+    click(page, "Delete")
+    assert ada.workspaces() == set()
+
+
+def test_an_error_shows_its_reason_and_remedy(page):
+    log_in(page, "without-keys")
+    page.get_by_role("button", name="New conversation").click()
+    expect(page.locator("#error strong")).to_have_text("SecretRefused")
+    expect(page.locator("#error p")).to_contain_text("mounts.datalayer.io/mountable")
+
+
+def test_the_browser_refuses_injected_markup(page):
+    with pytest.raises(Exception, match="TrustedHTML"):
+        page.evaluate("markup => { document.body.innerHTML = markup }", MARKUP)
+
+
+def test_neither_another_site_nor_a_pod_can_call_the_service(page, url):
+    assert page.goto(url.replace("localhost", "evil.example")).status == 400
+    page.route("http://localhost:9999/", lambda route: route.fulfill(content_type="text/html", body="another site"))
+    page.goto("http://localhost:9999/")
+    page.set_content(f'<form method="post" action="{url}/conversations"><button>Win</button></form>')
+    with page.expect_response(f"{url}/conversations") as forged:
+        page.get_by_role("button").click()
+    assert forged.value.status == 403
+    for pod in replicas().values():
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((pod["status"]["podIP"], 8000))
