@@ -38,7 +38,7 @@ async def main(tasks):
                 good, conversation = saved, turn.to_input_list()
                 print(f"turn {number} changed {changed}: kept")
             else:  # the model forgets the turn too
-                await sandbox.rewind(good)
+                await sandbox.rewind(good, stop_processes=True)  # the model may have started a server
                 print(f"turn {number} changed {changed}: rewound, because it breaks the tests")
 
 

@@ -24,7 +24,7 @@ from node_mounts.sandboxes import AsyncSandbox, AsyncSandboxClient
 POOL = os.environ.get("POOL", "assistants")
 LABELS = {"service-version": os.environ.get("VERSION", "dev")}
 IDLE_TIMEOUT = int(os.environ.get("IDLE_TIMEOUT", "300"))
-COMMAND_TIMEOUT = 300
+COMMAND_TIMEOUT = 300  # a command that exceeds it fails like any other, so its turn still gets a checkpoint
 MAX_SHOWN = 100_000  # a sandbox chooses the length of its output and its diffs
 PREFIX = "chat-"  # distinguishes conversations from the user's other workspaces
 CONTENT_POLICY = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
@@ -108,7 +108,7 @@ async def delete(user: User, name: Name) -> None:
 @app.post("/conversations/{name}/turns")
 async def turn(user: User, name: Name, command: Command) -> Json:
     sandbox = await open_sandbox(user, name)
-    result = await sandbox.commands.run(command, timeout=COMMAND_TIMEOUT)  # YOUR CODING AGENT BELONGS HERE
+    result = await sandbox.commands.run(command, command_timeout=COMMAND_TIMEOUT)  # YOUR CODING AGENT BELONGS HERE
     saved = await sandbox.checkpoint(as_note(command))
     return {
         "checkpoint": saved.number,
@@ -141,8 +141,8 @@ async def best_of_three(
     """Runs each command in its own fork, and keeps the files of the first one that passes the test."""
 
     async def passes(fork: AsyncSandbox, command: str) -> bool:
-        await fork.commands.run(command, timeout=COMMAND_TIMEOUT)
-        return (await fork.commands.run(test, timeout=COMMAND_TIMEOUT)).exit_code == 0
+        await fork.commands.run(command, command_timeout=COMMAND_TIMEOUT)
+        return (await fork.commands.run(test, command_timeout=COMMAND_TIMEOUT)).exit_code == 0
 
     sandbox = await open_sandbox(user, name)
     forks = await sandbox.fork(count=len(commands))

@@ -105,13 +105,13 @@ func (w sdkWorld) pytest(t *testing.T, pool, args string) {
 func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	w := newRootWorld(t)
 	for _, c := range []struct{ pool, setting, quick string }{
-		{"assistants", "", "test_features.py test_tokens.py test_processes.py::test_a_server_is_ended_only_on_request"},
+		{"assistants", "", "test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request"},
 		{"assistants-in-gvisor", "runtimeClassName: " + gvisor, "test_features.py -k the_page"},
 	} {
 		t.Run(c.pool, func(t *testing.T) {
 			w.startPool(t, c.pool, c.setting)
 			defer w.unmake(t, "SandboxWarmPool", c.pool)
-			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_tokens.py test_failures.py test_causes.py test_forks.py test_sleep.py test_processes.py"))
+			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_tokens.py test_failures.py test_causes.py test_forks.py test_sleep.py test_processes.py test_service.py"))
 		})
 	}
 	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, "test_root.py") })
