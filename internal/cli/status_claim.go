@@ -19,6 +19,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
+// workspaceClaimPrefix starts the names that the Python package gives to the claims of workspaces.
+const workspaceClaimPrefix = "workspace-"
+
 // cutClaimPrefix removes the kind from an argument that names a SandboxClaim as kubectl does.
 func cutClaimPrefix(arg string) (name string, isClaim bool) {
 	kind, name, hasKind := strings.Cut(arg, "/")
@@ -47,6 +50,9 @@ func (c *clusterFlags) connectAndFindPod(ctx context.Context, arg string) (*sess
 		podErr = err
 	}
 	claim, err := s.getSandboxObject(ctx, agentsandbox.Claims(), ref.Name)
+	if apierrors.IsNotFound(err) && (isClaim || strings.HasPrefix(ref.Name, workspaceClaimPrefix)) {
+		return nil, nil, cmdline.WithHint(err, "a sandbox that sleeps or has ended has no SandboxClaim; select the namespace with -n")
+	}
 	if err != nil {
 		return nil, nil, cmp.Or(podErr, err)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 )
 
-// pauseReport is the one line that `runtime pause` prints for node_mounts/sandboxes/_rewind.py.
+// pauseReport is the one line that `runtime pause` prints for node_mounts/sandboxes/_pause.py.
 type pauseReport struct {
 	Stopped []process `json:"stopped,omitempty"`
 	// Running are the processes that still use the mount.

@@ -8,7 +8,7 @@ from kubernetes import config
 
 from ._api import BINDINGS, CLAIMS, SANDBOXES, Api, owner_reference
 from ._errors import ApiError, api_error, invalid_argument
-from ._object_names import Names, ObjectName
+from ._object_names import Names, ObjectName, is_claim_of_workspace
 from ._types import Claim, Destination, Json, Pod
 
 # The UID of the Pod or the claim, on the MountBindings that this package, the CLI or the Go client made for it.
@@ -90,7 +90,12 @@ async def find_scope(api: Api, of: Pod | Claim, policy: str, user: str | None) -
 
 
 async def get_claim(api: Api, of: Claim) -> Json:
-    claim = await api.get(CLAIMS, of.namespace, of.name)
+    try:
+        claim = await api.get(CLAIMS, of.namespace, of.name)
+    except ApiError as error:
+        if error.reason == "NotFound" and is_claim_of_workspace(of.name):
+            error.remedy = "The sandbox sleeps or has ended. Call its resume(), or create_sandbox(), first."
+        raise
     if of.uid not in (None, claim["metadata"]["uid"]):
         raise api_error("NotFound", f"the SandboxClaim {of.name} has been replaced", "Check whose the new claim is.")
     return claim

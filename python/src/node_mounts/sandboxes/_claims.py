@@ -156,7 +156,8 @@ class Claims:
         with unless_not_found():
             session = await self._find(name, namespace, self._user if user is None else user, timeout)
         if session is None or has_expired(session.lease.object):  # the SDK's adapters then create another one
-            raise SandboxNotFoundError(f"The SandboxClaim {namespace}/{name} does not exist, or has expired.")
+            remedy = "If its sandbox sleeps, call create_sandbox() with the same mounts."
+            raise SandboxNotFoundError(f"The SandboxClaim {namespace}/{name} does not exist, or has expired. {remedy}")
         if warmpool not in (None, session.request.spec["warmPoolRef"]["name"]):
             raise invalid_argument("warmpool_name", f"the SandboxClaim {name} is from another pool than {warmpool}")
         if not session.sandbox_name:

@@ -244,7 +244,7 @@ def test_a_command_that_loses_its_pod_has_a_reason_and_is_not_repeated(ada):
     sandbox.terminate()
 
 
-def test_the_methods_of_a_sleeping_sandbox(ada):
+def test_the_methods_of_a_sleeping_sandbox(ada, mounts):
     scratch = Workspace("scratch", size="16Mi", temporary=True)
     sandbox = replica(ada, mounts=[KEYS, scratch, ada.app])
     first = sandbox.checkpoint()
@@ -255,6 +255,8 @@ def test_the_methods_of_a_sleeping_sandbox(ada):
     sandbox.patch(io.BytesIO(), first)
     sandbox.pin(first)
     sandbox.unpin(first)
+    with pytest.raises(NodeMountsError, match="The sandbox sleeps"):
+        mounts.status(sandbox, user=ada.name)
     assert (sandbox.is_suspended(), sandbox.instance_id(), claims()) == (True, None, [])
 
     fork = sandbox.fork()
