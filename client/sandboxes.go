@@ -31,7 +31,8 @@ type Sandbox struct {
 func (s *Sandbox) BelongsTo(user User) bool {
 	name, policy, _ := strings.Cut(s.Labels[userLabel], ".")
 	isSameUser := !user.IsAuthor && name == labelDigest(user.Name)
-	return isSameUser && (user.Policy == "" || policy == labelDigest(user.Policy))
+	matchesPolicy := user.Policy == "" || policy == labelDigest(user.Policy)
+	return isSameUser && matchesPolicy
 }
 
 // HasSameOwner reports whether both sandboxes belong to one user under one policy.

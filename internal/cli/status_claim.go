@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,8 +52,11 @@ func (c *clusterFlags) connectAndFindPod(ctx context.Context, arg string) (*sess
 	if apierrors.IsNotFound(err) && (isClaim || strings.HasPrefix(ref.Name, workspaceClaimPrefix)) {
 		return nil, nil, cmdline.WithHint(err, "a sandbox that sleeps or has ended has no SandboxClaim; select the namespace with -n")
 	}
+	if err != nil && podErr != nil { // the argument was more likely meant as a Pod
+		return nil, nil, podErr
+	}
 	if err != nil {
-		return nil, nil, cmp.Or(podErr, err)
+		return nil, nil, err
 	}
 	p, err := s.podOfClaim(ctx, claim)
 	return s, p, err

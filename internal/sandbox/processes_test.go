@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -31,8 +30,9 @@ func runHolder(how, dir string) error {
 		if err := errors.Join(err, os.Stdout.Close()); err != nil {
 			return err
 		}
-		time.Sleep(time.Hour)
-		return nil
+		for { // until it is killed
+			_ = unix.Pause()
+		}
 	})
 }
 

@@ -122,7 +122,8 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 	states := map[string]v1alpha1.MountStatus{} // by target
 	for _, m := range desired {
 		reported := reportedState(m.Target, status, discards)
-		waitsForPod := podProblem(pod) != "" && (!upToDate || reported.Reason == v1alpha1.ReasonPodNotReady)
+		isUnexplained := !upToDate || reported.Reason == v1alpha1.ReasonPodNotReady
+		waitsForPod := isUnexplained && podProblem(pod) != ""
 		switch {
 		case !containsMount(granted, m.Mount): // the target may still hold a different mount
 			states[m.Target] = inProgress(m.Target, "not mounted yet")

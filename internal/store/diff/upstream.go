@@ -149,7 +149,8 @@ func replayReflog(reflog, head string) (b baseline) {
 		newText, rest, _ := strings.Cut(rest, " ")
 		_, message, _ := strings.Cut(rest, "\t")
 		action, _, _ := strings.Cut(message, ":")
-		oldID, newID := commitID(oldText), commitID(newText)
+		oldID := commitID(oldText)
+		newID := commitID(newText)
 		switch action {
 		case "commit", "commit (initial)", "commit (amend)", "revert":
 			starts[newID] = startOf(oldID)
