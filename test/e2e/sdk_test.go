@@ -111,7 +111,7 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 		t.Run(c.pool, func(t *testing.T) {
 			w.startPool(t, c.pool, c.setting)
 			defer w.unmake(t, "SandboxWarmPool", c.pool)
-			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_tokens.py test_failures.py test_causes.py test_forks.py test_sleep.py test_processes.py test_service.py"))
+			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_tokens.py test_failures.py test_causes.py test_forks.py test_sleep.py test_sharing.py test_processes.py test_service.py"))
 		})
 	}
 	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, "test_root.py") })

@@ -79,7 +79,9 @@ def reference(destination: Destination, namespace: str, argument: str) -> Pod | 
         raise invalid_argument(argument, f"{type(destination).__name__} does not name a Pod", remedy=remedy)
     if not destination.claim_name:
         raise invalid_argument(argument, "the sandbox has been terminated", remedy="Create another sandbox.")
-    return Claim(destination.claim_name, destination.namespace)
+    # While one of our sandboxes sleeps, another account can take the name of its claim.
+    session = getattr(destination, "_session", None)
+    return Claim(destination.claim_name, destination.namespace, session.claim.uid if session else None)
 
 
 async def find_scope(api: Api, of: Pod | Claim, policy: str, user: str | None) -> Scope:

@@ -16,7 +16,7 @@ from .._api import CLAIMS, RETRY_TIMEOUT, unless_not_found
 from .._bindings import Binding
 from .._errors import NodeMountsError, invalid_argument
 from .._mounts import Mount, check_mounts, with_object_names
-from .._object_names import Names
+from .._object_names import Names, is_claim_of_workspace
 from .._operations import Operations
 from .._types import Checkpoint
 from ._failures import with_reasons
@@ -164,6 +164,8 @@ class Claims:
             with with_reasons():
                 await result_of(self._sdk.k8s_helper.resolve_sandbox_name(name, namespace, timeout))
         await session.attach(timeout)
+        if is_claim_of_workspace(name) and not session.entries:  # its name and its labels may be forged
+            raise SandboxNotFoundError(f"The SandboxClaim {namespace}/{name} has none of this user's mounts.")
         if self._mounts and not session.entries:  # its creator has died before it could mount
             await session.mount(self._mounts, timeout)
         if session.request.idle_timeout:

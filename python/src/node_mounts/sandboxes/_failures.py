@@ -3,6 +3,7 @@
 import logging
 import math
 import time
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
@@ -11,11 +12,13 @@ from typing import Any
 from k8s_agent_sandbox import exceptions as sdk
 
 from .._api import Api, response_error
-from .._errors import ApiError, MountError, NodeMountsError, mount_error, timeout_error
+from .._bindings import Entries
+from .._errors import ApiError, MountError, NodeMountsError, WorkspaceWarning, mount_error, timeout_error
 from .._pods import POLL_INTERVAL, Problem, pod_problem, raise_problem, recent_loss
 from .._reasons import REMEDIES
 from .._scope import get_claim
 from .._types import Claim, Json
+from ._request import is_copy
 from ._sdk import result_of
 from ._session import Session
 
@@ -122,6 +125,14 @@ async def _until_reported(session: Session, pod_uid: str | None) -> Problem | No
 def command_timeout_error(seconds: float) -> NodeMountsError:
     message = f"the command has timed out after {seconds:g} seconds"
     return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
+
+
+def warn_of_lost_copies(entries: Entries) -> None:
+    for target, entry in entries.items():
+        if is_copy(entry) and "workspace" not in entry:
+            problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
+            problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
+            warnings.warn(WorkspaceWarning(problem), stacklevel=1)
 
 
 def warn_if_killed(session: Session, exit_code: int) -> None:

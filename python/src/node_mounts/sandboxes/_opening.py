@@ -12,12 +12,21 @@ from k8s_agent_sandbox.constants import CLIENT_REQUEST_TIME_ANNOTATION, CREATED_
 
 from .._api import BINDINGS, CLAIMS, RETRY_INTERVAL, Api, unless_not_found
 from .._bindings import Binding
-from .._errors import ApiError, HeldError, NodeMountsError, TargetTakenError, api_error, mount_error, timeout_error
+from .._errors import (
+    ApiError,
+    HeldError,
+    NodeMountsError,
+    TargetTakenError,
+    api_error,
+    invalid_argument,
+    mount_error,
+    timeout_error,
+)
 from .._mounts import ROOT_TARGET, Workspace, generated_names
 from .._operations import Operations
 from .._retained import until_deleted
 from .._types import Json
-from ._failures import until_ready
+from ._failures import until_ready, warn_of_lost_copies
 from ._lease import has_ended, has_expired, shutdown_time
 from ._request import STARTING_LABEL, WORKDIR_LABEL, IfExists, Request, digest
 from ._session import Session, bindings_of, check_user, not_this_users
@@ -190,9 +199,18 @@ class Opening:
         if request.if_exists is IfExists.JOIN:
             await self._join(session, own)
         elif not await self._update_mounts(session, own):
-            await self._delete(claim, same="uid")
+            await self._delete_running(claim, own)
             return None
         return session
+
+    async def _delete_running(self, claim: Json, bindings: Sequence[Binding]) -> None:
+        """Makes room for a Pod with other mounts."""
+        if "volumeClaimTemplates" in claim["spec"]:
+            message = f"these mounts need another Pod, which would delete the volumes of {self._request.name}"
+            raise invalid_argument("mounts", message, remedy="Pass the mounts that it has, or terminate() it first.")
+        in_place = {target for binding in bindings for target in binding.entries if binding.is_in_place(target)}
+        warn_of_lost_copies({m.target: m.to_dict() for m in self._request.mounts if m.target in in_place})
+        await self._delete(claim, same="uid")
 
     async def _adopt(self, session: Session) -> Session:
         request = self._request

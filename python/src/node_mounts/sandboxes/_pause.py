@@ -18,12 +18,13 @@ from ._sdk import result_of
 ROOT_PROGRAM = "/.node-mounts/bin/node-mounts-sandbox"
 # Code in the sandbox can write into the report.
 MAX_REPORT_BYTES = 4 << 20
+MAX_COMMAND = 200
+
+Report = tuple[list[Process], list[Process]]
 
 
 @asynccontextmanager
-async def pause(
-    runtime: Runtime, target: str, stop: bool, timeout: float
-) -> AsyncIterator[tuple[list[Process], list[Process]]]:
+async def pause(runtime: Runtime, target: str, stop: bool, timeout: float) -> AsyncIterator[Report]:
     """Yields the processes that were ended for using a mount, and those that still use it.
 
     sandboxd ends the pause with its stream, so a client that dies blocks no commands.
@@ -33,7 +34,7 @@ async def pause(
     config = process_pb2.ProcessConfig(command=[*program, "runtime", "pause", f"--stop={stop}", target])
     stream = None
 
-    async def start() -> Json:
+    async def start() -> Report:
         nonlocal stream
         connector = runtime.connector
         await result_of(connector.connect())
@@ -54,21 +55,32 @@ async def pause(
             if error.reason != "WorkdirUnusable":
                 error.add_note("Nothing was rewound. Client.rewind() and Client.promote() need no working sandbox.")
                 raise
-            report = {}  # no command can start, which the rewind may repair
-        yield [Process(**p) for p in report.get("stopped", [])], [Process(**p) for p in report.get("running", [])]
+            report = [], []  # no command can start, which the rewind may repair
+        yield report
     finally:
         if stream is not None:
             stream.cancel()
 
 
-async def _read_report(stream: Any) -> Json:
-    stdout = stderr = b""
+async def _read_report(stream: Any) -> Report:
+    stdout, stderr = bytearray(), bytearray()
     while not stdout.endswith(b"\n"):
-        event = await stream.read() if hasattr(stream, "read") else next(stream)
-        stdout += event.stdout
-        stderr += event.stderr
-        if event.HasField("exit") or len(stdout) + len(stderr) > MAX_REPORT_BYTES:
+        event = await stream.read() if hasattr(stream, "read") else next(stream, None)
+        if not event or event.HasField("exit") or len(stdout) + len(stderr) > MAX_REPORT_BYTES:
             problem = stderr.decode(errors="replace") or "the sandbox did not list its processes"
             raise launcher_error("RuntimeUnsupported", problem)
-    report: Json = json.loads(stdout)
-    return report
+        stdout += event.stdout
+        stderr += event.stderr
+    try:
+        report = json.loads(stdout)
+        return _processes(report.get("stopped", [])), _processes(report.get("running", []))
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        raise launcher_error("RuntimeUnsupported", "the sandbox's list of its processes is malformed") from None
+
+
+def _processes(listed: list[Json]) -> list[Process]:
+    return [Process(int(process["pid"]), _printable(process["command"])) for process in listed]
+
+
+def _printable(command: str) -> str:
+    return " ".join("".join(c if c.isprintable() else " " for c in command[:MAX_COMMAND]).split())

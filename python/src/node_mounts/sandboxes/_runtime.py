@@ -5,7 +5,6 @@ import secrets
 import shlex
 import threading
 import time
-import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -16,14 +15,20 @@ from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL, SANDBOXES
-from .._errors import NodeMountsError, WorkspaceWarning, api_error, invalid_argument, mount_error, timeout_error
+from .._errors import NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
 from .._mounts import ROOT_TARGET
 from .._reasons import Reason
 from .._types import Claim, Json
 from .._workspaces import warn_of_problems
-from ._failures import command_timeout_error, interruption, raise_if_pod_fails, warn_if_killed, with_reasons
+from ._failures import (
+    command_timeout_error,
+    interruption,
+    raise_if_pod_fails,
+    warn_if_killed,
+    warn_of_lost_copies,
+    with_reasons,
+)
 from ._paths import FILES_ENDPOINT, FilesCall
-from ._request import is_copy
 from ._sdk import ports_of, result_of
 from ._session import Session
 from ._token import token_of
@@ -276,11 +281,7 @@ class Runtime:
     async def _warn_of_losses(self, timeout: float) -> None:
         for binding in await self.session.load(timeout):
             warn_of_problems(binding.object)
-        for target, entry in self.session.entries.items():
-            if is_copy(entry) and "workspace" not in entry:
-                problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
-                problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
-                warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+        warn_of_lost_copies(self.session.entries)
 
     def _executor(self) -> Any:
         return self._sdk._executor_class(self.connector, self._sdk.tracer, self._sdk.tracer_config.trace_service_name)

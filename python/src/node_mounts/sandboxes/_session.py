@@ -276,8 +276,11 @@ class Session:
     async def suspend(self, timeout: float) -> None:
         await self.load(timeout)
         check_can_sleep(self.entries, self.workdir(), self.lease.object["spec"])
+        if claim := await self.running_claim(timeout):  # another client may have woken it with other mounts
+            for binding in await bindings_of(self._call(timeout).api, claim):
+                check_can_sleep(self.entries | binding.entries, self.workdir(), claim["spec"])
         await self.allow_waking(timeout)
-        await self._delete(await self.running_claim(timeout) or self.lease.object, timeout)
+        await self._delete(claim or self.lease.object, timeout)
         await self.until_saved(timeout)
 
     async def read_pod(self, timeout: float) -> Json:
@@ -355,7 +358,9 @@ class Session:
         entries = [self.entries[target] for target in self._wakes_with if target in self.entries]
         # The workspaces of a sandbox that has expired are left to their TTL: another one may have continued them.
         if self._wakes_with or not (self.lease.is_gone or has_expired(claim)):
-            entries += [entry for binding in await bindings_of(call.api, claim) for entry in binding.entries.values()]
+            # Another account's MountBinding can name any workspace.
+            bindings = await self.select_own(await bindings_of(call.api, claim), timeout)
+            entries += [entry for binding in bindings for entry in binding.entries.values()]
             self._temporary = await find_temporary(call, self.claim.namespace, entries, self.user)
         self._wakes_with = {}
         self.lease = Lease(self._call, claim, None)
