@@ -76,7 +76,8 @@ def _claim_problem(claim: Json) -> Problem:
         return Problem(cause, "end other sandboxes, or raise the namespace's ResourceQuota")
     if re.search("violates PodSecurity|failed quota|pod rejected|denied (the )?request|usage per", message):
         return Problem(cause, "correct the pool's template", is_lasting=True)
-    return Problem(cause, "check its pool, and that agent-sandbox's controller runs")
+    is_just_created = message.startswith("Pod exists")  # between the two reads
+    return Problem(cause, "check its pool, and that agent-sandbox's controller runs", is_usual=is_just_created)
 
 
 def pod_problem(pod: Json) -> Problem | None:

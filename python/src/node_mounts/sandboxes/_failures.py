@@ -7,13 +7,14 @@ import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
+from http.client import responses
 from typing import Any
 
 from k8s_agent_sandbox import exceptions as sdk
 
 from .._api import Api, response_error
 from .._bindings import Entries
-from .._errors import ApiError, MountError, NodeMountsError, WorkspaceWarning, mount_error, timeout_error
+from .._errors import ApiError, MountError, NodeMountsError, WorkspaceWarning, api_error, mount_error, timeout_error
 from .._pods import POLL_INTERVAL, Problem, pod_problem, raise_problem, recent_loss
 from .._reasons import REMEDIES
 from .._scope import get_claim
@@ -56,6 +57,7 @@ def with_reasons() -> Iterator[None]:
         raise mount_error("PodFailed", str(error)) from error
     except sdk.SandboxRequestError as error:
         if error.status_code != HTTPStatus.INSUFFICIENT_STORAGE:
+            _name_refusal(error)
             raise
         full = mount_error("NoSpace", "the file was not written, because its mount is full")
         full.remedy = "Delete some files, or mount it with a larger size=."
@@ -66,11 +68,17 @@ def with_reasons() -> Iterator[None]:
         raise
 
 
+def _name_refusal(error: sdk.SandboxRequestError) -> None:
+    """The SDK reports even a missing file as a failure to communicate. Its adapters need the class and status_code."""
+    if error.status_code in responses and error.response is not None:
+        error.args = (f"{error.status_code} {responses[error.status_code]}: {error.response.url}",)
+
+
 async def until_ready(helper: Any, api: Api, claim: Json) -> None:
     """Runs the SDK's wait for a claim in short steps, and looks for a problem of its Pod between them."""
     name, namespace, uid = (claim["metadata"][key] for key in ("name", "namespace", "uid"))
     reference = Claim(name, namespace, uid)
-    logged = None
+    logged: Problem | None = None
     while True:
         seconds = max(1, min(2 * POLL_INTERVAL, math.ceil(api.deadline - time.monotonic())))
         arguments = name, namespace, seconds, claim["metadata"]["resourceVersion"]
@@ -80,6 +88,11 @@ async def until_ready(helper: Any, api: Api, claim: Json) -> None:
             except sdk.SandboxClaimFailedError:
                 await raise_problem(api, reference, is_overdue=False)
                 raise
+            except (sdk.SandboxMetadataError, sdk.SandboxNotFoundError) as error:
+                # Calls that share a claim time out together, and the first one releases it.
+                if logged and time.monotonic() >= api.deadline:
+                    raise logged.error(name) from error
+                raise api_error("NotFound", str(error), "Another client has ended it. Repeat the call.") from error
             return
         is_overdue = time.monotonic() >= api.deadline
         problem = await raise_problem(api, reference, is_overdue=is_overdue)

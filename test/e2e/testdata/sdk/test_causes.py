@@ -78,6 +78,18 @@ def test_a_pod_that_may_yet_start_times_out_with_its_cause(sandboxes, cause):
             sandboxes.create_sandbox(pool, sandbox_ready_timeout=20)
 
 
+def test_a_claim_that_is_deleted_before_it_is_ready_has_a_reason(sandboxes, monkeypatch):
+    wait = sandboxes.k8s_helper.wait_for_claim_ready
+
+    def delete_first(name, *arguments, **options):
+        kubectl("delete", "sandboxclaim", name)
+        return wait(name, *arguments, **options)
+
+    monkeypatch.setattr(sandboxes.k8s_helper, "wait_for_claim_ready", delete_first)
+    with changed_pool(lambda spec, _: spec.update(nodeSelector={"absent": "true"})) as pool, fails("NotFound", ""):
+        sandboxes.create_sandbox(pool)
+
+
 def test_a_missing_pool_secret_or_right_is_named(sandboxes, ada):
     with fails("PoolNotFound", '"absent".*kubectl get sandboxwarmpools'):
         sandboxes.create_sandbox("absent")
@@ -94,6 +106,8 @@ def test_a_timeout_a_full_workspace_and_its_holder_are_named(sandboxes, ada):
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
     with fails("CommandTimeout", "after 2 seconds.*commands.start"):
         sandbox.commands.run("sleep 1000", timeout=2)
+    with pytest.raises(RuntimeError, match="404 Not Found: .*/absent"):
+        sandbox.files.read("absent")
     assert "No space left" in sandbox.commands.run("cat /dev/zero >large").stderr
     with fails("NoSpace", "is full.*size="):
         sandbox.files.write("more", bytes(4 << 20))
