@@ -64,13 +64,18 @@ async function showCheckpoints() {
   $("#welcome").hidden = Boolean(selected);
   setText($("#name"), selected);
   $("#checkpoints").replaceChildren();
-  const checkpoints = selected ? await request("GET", `${selectedPath()}/checkpoints`) : [];
+  const all = selected ? await request("GET", `${selectedPath()}/checkpoints`) : [];
+  // An automatic save counts as a part of the turn that follows it, so that Undo takes back a long turn whole.
+  const checkpoints = all.filter((checkpoint, index) => !isAutomatic(checkpoint) || !continuesTurn(all[index + 1]));
   checkpoints.forEach((checkpoint, index) => {
     const card = checkpointCard(checkpoint, checkpoints[index - 1]?.number ?? 0);
     $("details", card).open = checkpoint === checkpoints.at(-1);
     $("#checkpoints").prepend(card);
   });
 }
+
+const continuesTurn = (checkpoint) => checkpoint && !checkpoint.promoted_from && !checkpoint.rewound_to;
+const isAutomatic = (checkpoint) => continuesTurn(checkpoint) && !checkpoint.note;
 
 function titleOf(checkpoint) {
   if (checkpoint.promoted_from) return "Best of three";

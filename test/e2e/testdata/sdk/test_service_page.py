@@ -5,7 +5,9 @@ import shlex
 import socket
 
 import pytest
-from lab import POOL, claims, until
+from lab import KEYS, OPTIONS, POOL, claims, until
+from node_mounts import Workspace
+from node_mounts.sandboxes import SandboxClient
 from playwright.sync_api import expect, sync_playwright
 from service import deploy, forwarded, replicas
 
@@ -62,6 +64,10 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
     click(page, "New conversation")
     original = page.locator("#name").inner_text()
     run(page, "echo first >plan")
+    with SandboxClient(**OPTIONS, idle_timeout=15) as sandboxes:  # as an automatic save during the next turn
+        sandbox = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[KEYS, Workspace("app", original)])
+        sandbox.files.write("plan", "half done")
+        sandbox.checkpoint()
     run(page, "echo second >plan; sleep 999 >/dev/null 2>&1 &")
     expect(newest.locator("del").last).to_have_text("-first")
     assert "Stopped: sleep" in click(page, "Undo", newest)
