@@ -71,6 +71,7 @@ class _Process(AsyncProcessHandle):
             async for event in super().events():
                 if event.type == "exit":
                     self._release()
+                    await self._commands._runtime.check_exit(event.exit_code)
                 yield event
         except RuntimeError as error:
             self._release()

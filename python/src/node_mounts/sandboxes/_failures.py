@@ -25,8 +25,8 @@ from ._session import Session
 
 # How long an interrupted command waits for kubelet to report the cause.
 REPORT_TIMEOUT = 5
-# The exit status of a process that has received SIGKILL.
-KILLED = 137
+# The exit statuses of a process that has received SIGKILL or SIGTERM.
+KILLED, TERMINATED = 137, 143
 
 log = logging.getLogger("node_mounts")
 
@@ -146,6 +146,16 @@ def warn_of_lost_copies(entries: Entries) -> None:
             problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
             problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
             warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+
+
+async def check_exit(session: Session, pod_uid: str | None, exit_code: int | None) -> None:
+    """Raises CommandInterrupted if the end of its Pod has ended a command. sandboxd reports only the signal."""
+    if exit_code not in (KILLED, TERMINATED):
+        return
+    with suppress(ApiError):  # the caller still gets the exit code
+        metadata = (await session.read_pod(0)).get("metadata", {})
+        if metadata.get("uid") != pod_uid or "deletionTimestamp" in metadata:
+            raise await interruption(session, pod_uid)
 
 
 def warn_if_killed(session: Session, exit_code: int) -> None:

@@ -21,6 +21,7 @@ from .._reasons import Reason
 from .._types import Claim, Json
 from .._workspaces import warn_of_problems
 from ._failures import (
+    check_exit,
     command_timeout_error,
     interruption,
     raise_if_pod_fails,
@@ -198,6 +199,7 @@ class Runtime:
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:
             raise _NotStartedError(refusal.strip(), "NotMounted")
+        await self.check_exit(result.exit_code)
         warn_if_killed(self.session, result.exit_code)
         return result
 
@@ -221,6 +223,9 @@ class Runtime:
             raise _NotStartedError(details, "WorkdirUnusable") from error
         if never_connected:
             raise _NotStartedError(details) from error
+
+    async def check_exit(self, exit_code: int | None) -> None:
+        await check_exit(self.session, self._pod_uid, exit_code)
 
     async def raise_if_interrupted(self, error: RuntimeError) -> None:
         """Replaces the SDK's error for a connection that has broken while a command ran."""
@@ -249,6 +254,8 @@ class Runtime:
     async def _connect(self, timeout: float) -> None:
         """Gives the connector the token of the claim's Pod, which an eviction or a wake can replace."""
         claim = self.session.claim
+        if not self.session.required <= self.session.entries.keys():
+            await self.session.load(timeout)  # a mount that was missing may be back, and the next wake needs it
         pod = await self.session.read_pod(timeout)
         if not pod:
             raise _NotStartedError("the sandbox has no Pod")

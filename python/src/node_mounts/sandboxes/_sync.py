@@ -64,6 +64,7 @@ class _Process(ProcessHandle):
             for event in super().events():
                 if event.type == "exit":
                     self._release()
+                    run_blocking(self._commands._runtime.check_exit(event.exit_code))
                 yield event
         except RuntimeError as error:
             self._release()
