@@ -66,12 +66,13 @@ def test_every_kind_of_holder_is_ended(sandbox):
     holders = {
         "a deleted file": background(sandbox, "exec 3>gone; rm gone; cd /"),
         "its executable": background(sandbox, "cd /", "exec $OLDPWD/sleep 1000"),
-        "not dumpable": background(sandbox, ":", "exec secret/sleep 1000"),
         "stopped": background(sandbox, "trap 'echo last >resumed; exit' TERM; trap '' HUP"),
         "ignores SIGTERM": background(sandbox, "trap '' TERM", "while :; do echo bad >$PWD/state; sleep 0.1; done"),
         "forks": background(sandbox, "trap 'setsid sleep 1000 & exit' TERM"),
         "a supervisor": background(sandbox, "cd /", "while :; do (cd $OLDPWD; sleep 1000); sleep 1; done"),
     }
+    if "runtimeClassName" not in pod_template()["spec"]:  # gVisor cannot start a program that it may not read
+        holders["not dumpable"] = background(sandbox, ":", "exec secret/sleep 1000")
     script = "cd $0; setsid sleep 1000 >/dev/null 2>&1 & echo $!"
     holders["kubectl"] = int(kubectl("exec", sandbox.get_pod_name(), "--", "sh", "-c", script, output(sandbox, "pwd")))
     streams = [sandbox.commands.start("echo; exec sleep 1000", pty=pty).events() for pty in (None, PtySize(cols=80, rows=24))]
