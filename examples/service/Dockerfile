@@ -1,4 +1,4 @@
-# docs/tasks/service.md builds this from the directories python and examples/service.
+# docs/guides/service.md builds this from the directories python and examples/service.
 FROM python:3.11
 COPY python /tmp/python
 RUN pip install --no-cache-dir --constraint /tmp/python/requirements-test.txt '/tmp/python[sandboxes]' fastapi uvicorn

@@ -1,4 +1,4 @@
-"""A service whose conversations sleep, undo and fork. docs/tasks/service.md deploys it.
+"""A service whose conversations sleep, undo and fork. docs/guides/service.md deploys it.
 
 It keeps no state, so any replica serves any request: a conversation is a workspace, and a turn is a checkpoint.
 """

@@ -39,7 +39,7 @@ func callReasons() []pythonReason {
 		{"CopyNotFound", "The user has no writable copy at this target.", "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first."},
 		{"ConcurrentChange", "Another call has changed the same target or history during the wait.", "Do not change one thing from two places at once. Repeat the call if you still need it."},
 		{"CheckpointsDropped", "The workspace's history has exceeded its budget, so some checkpoints were deleted.", "Raise history_budget=, or pin() the checkpoints that you need."},
-		{"UpstreamChanges", "A diff or a patch may include changes that Git has brought in, as with a pull.", "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/tasks/use-git.md shows."},
+		{"UpstreamChanges", "A diff or a patch may include changes that Git has brought in, as with a pull.", "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/guides/use-git.md shows."},
 		{"NameTaken", "A snapshot of something else has this name.", "Pass another name=, or call delete_snapshot() first."},
 		{"RefNotFound", "The repository has no branch or tag with this name.", "Correct ref=, or pass a commit's full ID."},
 		{"RefAmbiguous", "The repository has both a branch and a tag with this name.", "Start ref= with refs/heads/ or refs/tags/."},

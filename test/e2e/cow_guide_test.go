@@ -20,7 +20,55 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-const copyGuide = "docs/tasks/copy-a-repository.md"
+// These scripts continue from the plain copy and the snapshot that workspacesPage creates.
+const (
+	copySnapshotToPods = `
+for pod in agent-1 agent-2 agent-3; do
+  sed "s/^  name: sandbox\$/  name: $pod/" docs/first-mount.yaml | kubectl apply -f -
+done
+kubectl wait --for=condition=Ready pod/agent-1 pod/agent-2 pod/agent-3 -n datalayer-runtimes --timeout=5m
+node-mounts grant agent-1 -n datalayer-runtimes --snapshot deps --workspace attempt --temporary --target app --wait
+node-mounts grant agent-2 -n datalayer-runtimes --snapshot deps --target app --wait
+kubectl exec agent-2 -n datalayer-runtimes -- cat /mnt/datalayer/app/node_modules/left-pad
+kubectl apply -f - <<END
+apiVersion: mounts.datalayer.io/v1alpha1
+kind: MountBinding
+metadata: {name: app, namespace: datalayer-runtimes}
+spec:
+  pods: {name: agent-3}
+  mounts:
+  - {target: app, snapshot: {name: deps}}
+END
+kubectl wait --for=condition=Ready mountbindings/app -n datalayer-runtimes --timeout=5m
+`
+
+	exportAndResetCopies = `
+kubectl exec agent-1 -n datalayer-runtimes -- \
+  sh -c 'cd /mnt/datalayer/app && echo fixed >>README.md && echo ok >test.txt'
+kubectl exec agent-2 -n datalayer-runtimes -- rm /mnt/datalayer/app/README.md
+node-mounts diff agent-1 app -n datalayer-runtimes   # M README.md, A node_modules/…, A test.txt
+node-mounts snapshot agent-1 app best -n datalayer-runtimes --ttl 24h
+node-mounts export --snapshot best -n datalayer-runtimes | tar t
+node-mounts export --snapshot best -n datalayer-runtimes --path test.txt | cat
+node-mounts reset agent-2 app -n datalayer-runtimes
+`
+
+	removeCopies = `
+kubectl delete mountbindings app -n datalayer-runtimes
+node-mounts delete snapshot deps -n datalayer-runtimes
+node-mounts revoke agent-1 app -n datalayer-runtimes --wait
+node-mounts delete workspace attempt -n datalayer-runtimes
+kubectl delete pod agent-1 agent-2 agent-3 -n datalayer-runtimes --wait=false
+node-mounts revoke sandbox app -n datalayer-runtimes --discard
+`
+
+	copyOtherBases = `
+node-mounts grant sandbox -n datalayer-runtimes --kind empty --size 256Mi --target scratch --wait
+node-mounts grant sandbox -n datalayer-runtimes --kind sharedFolder --source datasets/penguins \
+  --mode cow --size 256Mi --target draft --wait
+node-mounts revoke sandbox scratch draft -n datalayer-runtimes --discard
+`
+)
 
 // firstMountManifest is the file that the guide creates its Pods from, with the tests' images.
 func firstMountManifest(t *testing.T) []byte {
@@ -40,12 +88,12 @@ func gVisorManifest(t *testing.T) []byte {
 	return text
 }
 
-// followCopyGuide runs all commands of the guide, and checks its claims between the sections.
+// followCopyGuide runs the sections on plain copies and snapshots, and then uses their results in other Pods.
 func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	r := w.newGuideReader(t, manifest)
 	follow := func(section string, patterns ...string) {
 		t.Helper()
-		out := r.follow(t, copyGuide, section)
+		out := r.follow(t, workspacesPage, section)
 		for _, pattern := range patterns {
 			if !regexp.MustCompile("(?m)" + pattern).MatchString(out) {
 				t.Errorf("the output of %q does not match %q", section, pattern)
@@ -54,15 +102,15 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	}
 	follow("1. Enable it")
 	sandbox := w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: "sandbox"}})
-	follow("2. Grant a copy", w.commit[:7])
+	follow("Plain copies", w.commit[:7])
 	w.wantOutput(t, sandbox, `[ "$(stat -c %u:%g `+appDir+` `+appDir+`/README.md | uniq)" = "$(id -u):$(id -g)" ]`, "")
-	follow("3. Install dependencies once, and take a snapshot", `^NAME +READY +REASON +BASE +SIZE +AGE$`, `^deps +True +Stored +\S*app.*`+w.commit[:7]+`\S* +\d+Ki +\d+\w+$`)
-	follow("4. Give warm sandboxes a copy of it", "^installed$")
+	follow("Install dependencies once", `^NAME +READY +REASON +BASE +SIZE +AGE$`, `^deps +True +Stored +\S*app.*`+w.commit[:7]+`\S* +\d+Ki +\d+\w+$`)
+	wantMatch(t, r.do(t, copySnapshotToPods), "^installed$")
 	agents := map[string]*corev1.Pod{}
 	for _, name := range []string{"agent-1", "agent-2", "agent-3"} {
 		agents[name] = w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: name}})
 	}
-	follow("5. Keep the result, or start again", "^M\tREADME.md\nA\tnode_modules/\nA\tnode_modules/left-pad\nA\ttest.txt$",
+	wantMatch(t, r.do(t, exportAndResetCopies), "^M\tREADME.md\nA\tnode_modules/\nA\tnode_modules/left-pad\nA\ttest.txt$",
 		"^README.md\nnode_modules/\nnode_modules/left-pad\ntest.txt\n.node-mounts-changes.jsonl$", "^ok$")
 
 	const files = "cd " + appDir + "; cat README.md node_modules/left-pad"
@@ -72,7 +120,7 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	w.mustKubectl(t, "wait", "--for=delete", "--timeout=2m", "mountsnapshot/best")
 	w.wantStored(t, 2)
 
-	// The guide deletes the copies together with their snapshot, so check first that they outlive it.
+	// removeCopies deletes the copies together with their snapshot, so check first that they outlive it.
 	w.ok(t, 0, "delete", "snapshot", "deps", "-n", runtimes)
 	w.wantStored(t, 1)
 	w.wantOutput(t, agents["agent-1"], files, "read me\nfixed\ninstalled\n")
@@ -84,9 +132,9 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=2m", "mountbindings/app")
 	w.ok(t, 0, "snapshot", "agent-1", "app", "deps", "-n", runtimes)
 
-	follow("6. Clean up")
+	r.do(t, removeCopies)
 	w.wantStored(t, 0)
-	follow("Other bases")
+	r.do(t, copyOtherBases)
 	w.removeAll(t, sandbox, agents["agent-1"], agents["agent-2"], agents["agent-3"])
 }
 

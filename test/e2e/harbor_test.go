@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	harborPage = "docs/tasks/harbor.md"
+	harborPage = "docs/guides/harbor.md"
 	harborEnv  = "NODE_MOUNTS_HARBOR" // directory: a Python installation with Harbor
 )
 

@@ -384,7 +384,7 @@ func (s session) wantNoSecret(t *testing.T, source, secret string, leaky client.
 func rolesAllowHistory(t *testing.T, c twoNodes) {
 	s := c.newService(t)
 	c.second.run(t, c.second.here(pooled(t, "own", nil)))
-	out := s.python(t, "sandbox = 'own'\n"+codeBlocks(t, historyPage, "python")[0])
+	out := s.python(t, "sandbox = 'own'\n"+codeBlocks(t, historyPage, "python")[3])
 	wantMatch(t, out, `^\('story-\w+',\)$`)
 
 	admin := c.admin(t)

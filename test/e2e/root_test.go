@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	rootPage = "docs/tasks/root.md"
+	rootPage = "docs/guides/root.md"
 	// releasedRootImage is the name that examples/root has for it.
 	releasedRootImage = "ghcr.io/datalayer/node-mounts-root:0.1.0"
 
@@ -198,7 +198,7 @@ func TestRootsAreMeasured(t *testing.T) {
 	w := newRootWorld(t)
 	pushAssets(t)
 	r.printf(`
-From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](tasks/root.md) and an image of Debian with
+From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](guides/root.md) and an image of Debian with
 a conda environment, which the node has. The cold sandbox runs that image itself, with %[1]ssandboxd%[1]s from an init container.
 A node's first use starts [a holder Pod](tasks/mount-a-volume.md#holders), which stays for five minutes after the last.
 The compile is of a C library, and the tests are a Python project's. Milliseconds, the median of alternating turns

@@ -63,7 +63,7 @@ const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:servi
 
 const (
 	agentSandboxPage = "docs/tasks/agent-sandbox.md"
-	claimsPage       = "docs/tasks/sandbox-claims.md"
+	claimsPage       = "docs/guides/sandbox-claims.md"
 )
 
 // guideUser follows claimsPage under its own name and with its own runtime class.
@@ -150,7 +150,7 @@ func (u guideUser) awaitOutput(t *testing.T, pod string, timeout time.Duration, 
 	})
 }
 
-// TestMountsFollowASandboxClaim uses the pool and the YAML of docs/tasks/sandbox-claims.md, with the controller of that project.
+// TestMountsFollowASandboxClaim uses the pool and the YAML of docs/guides/sandbox-claims.md, with the controller of that project.
 // Its store is a bucket, and that of TestAllComponents the shared volume. Ada's home is a workspace, and Grace's a home folder.
 func TestMountsFollowASandboxClaim(t *testing.T) {
 	var disk string

@@ -89,7 +89,7 @@ func TestWakesAreMeasured(t *testing.T) {
 	var times wakeTimes
 	measureSDK(t, "wake_times.py", &times)
 	r.printf(`
-From a command to [a sleeping sandbox](tasks/sandbox-sdk.md#sleep-and-wake) until its output, with a key and a workspace
+From a command to [a sleeping sandbox](guides/sandbox-sdk.md#sleep-and-wake) until its output, with a key and a workspace
 of %d files in MinIO at %d ms per request. agent-sandbox's resume starts a Pod of plain sandboxd, whose image is on the
 node, and which has no volume to attach and no files. Times are medians in milliseconds (minimum to maximum).
 `, times.Files, bucketLatency.Milliseconds())

@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-const sdkPage = "docs/tasks/sandbox-sdk.md"
+const sdkPage = "docs/guides/sandbox-sdk.md"
 
 func importSandboxd(t *testing.T, n *node.Node) {
 	t.Helper()
@@ -46,7 +46,7 @@ func newSDKWorld(t *testing.T) sdkWorld {
 	}}
 	w.admin.do(t, `kubectl create namespace coding-agent
 kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY/examples/coding-agent/account.yaml"`)
-	w.admin.do(t, commandsWith(t, sdkPage, "openssl genrsa"))
+	w.admin.do(t, commandsWith(t, "docs/reference/sandboxes.md", "openssl genrsa"))
 	tokenKey := w.admin.do(t, commandsWith(t, sdkPage, "export NODE_MOUNTS_TOKEN_KEY")+"\nprintenv NODE_MOUNTS_TOKEN_KEY")
 	w.admin.env = append(w.admin.env, "NODE_MOUNTS_TOKEN_KEY="+tokenKey)
 	w.service = w.admin.saveKubeconfig(t, "coding-agent", "coding-agent")

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	servicePage = "docs/tasks/service.md"
+	servicePage = "docs/guides/service.md"
 	// playwrightEnv is the directory of the Python packages that drive the browser.
 	playwrightEnv = "NODE_MOUNTS_PLAYWRIGHT"
 )

@@ -322,7 +322,7 @@ func namespaceIsDeleted(t *testing.T, c twoNodes, heirs tenants) {
 // follow runs the block of the guide that contains text, for the task's workspace and heir.
 func (k task) follow(t *testing.T, text, before string) string {
 	t.Helper()
-	blocks := codeBlocks(t, workspacesPage, "sh")
+	blocks := codeBlocks(t, workspacesReference, "sh")
 	block := blocks[slices.IndexFunc(blocks, func(b string) bool { return strings.Contains(b, text) })]
 	names := strings.NewReplacer(" ada ", " "+k.pod.Name+" ", " app ", " "+k.pod.Name+" ", " sandbox ", " "+k.heir.Name+" ")
 	return reader{kubeconfig: k.first.Kubeconfig()}.do(t, before+names.Replace(block))

@@ -15,9 +15,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-const workspacesPage, exportPage = "docs/tasks/workspaces.md", "docs/tasks/export.md"
+const workspacesPage, exportPage = "docs/guides/workspaces.md", "docs/guides/export.md"
 
-const historyPage, forksPage = "docs/tasks/history.md", "docs/tasks/forks.md"
+const historyPage, workspacesReference = "docs/guides/history.md", "docs/reference/workspaces.md"
 
 func wantMatch(t *testing.T, out string, patterns ...string) {
 	t.Helper()
@@ -55,8 +55,8 @@ node-mounts snapshot --workspace ada best`)
 		`\Aok\nread me\nfixed\n`, `^{"path":"b/","type":"D"}$`)
 	local.do(t, "node-mounts delete snapshot best; node-mounts revoke sandbox app --wait")
 
-	wantMatch(t, local.follow(t, historyPage, ""), "(?s)^D\tdraft\nOnce upon a time\n.*rewound.*^Once upon a time\n.*story pinned.*story unpinned.*^  mountsnapshot/first-draft,")
-	wantMatch(t, local.follow(t, forksPage, ""), "(?s)^M\tmain\n.*^D\tmain\n.*project promoted.*^fixed$")
+	wantMatch(t, local.follow(t, historyPage, "Rewind with the CLI"), "(?s)^D\tdraft\nOnce upon a time\n.*rewound.*^Once upon a time\n.*story pinned.*story unpinned.*^  mountsnapshot/first-draft,")
+	wantMatch(t, local.follow(t, historyPage, "Fork with the CLI"), "(?s)^M\tmain\n.*^D\tmain\n.*project promoted.*^fixed$")
 
 	r.follow(t, workspacesPage, "5. Delete it")
 	w.wantStored(t, 0)

@@ -113,7 +113,7 @@ spec:
     # The Workspaces and MountSnapshots that the request can create or change. generateName has been applied by now.
     - name: writtenNames
       expression: "variables.hasData ? [object.metadata.name] : variables.templatedMounts.map(m, m.workspace.name)"
-    # The names of a service's users start with this and a hash of the user (docs/reference/object-names.md).
+    # The names of a service's users start with this and a hash of the user (docs/reference/workspaces.md).
     - name: policyPrefix
       expression: '"u--" + string(variables.policy) + "."'
     {{- range $verb := list "create" "patch" "delete" }}

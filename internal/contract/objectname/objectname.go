@@ -1,5 +1,5 @@
 // Package objectname derives the names of the Workspaces and MountSnapshots of a service's users, so that each user can
-// choose any name. docs/reference/object-names.md defines the format, which the chart's admission-authors.yaml and
+// choose any name. docs/reference/workspaces.md defines the format, which the chart's admission-authors.yaml and
 // python/src/node_mounts/_object_names.py implement too. A name proves no ownership: an object's spec does.
 package objectname
 

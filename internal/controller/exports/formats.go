@@ -186,7 +186,7 @@ func (r *read) summarize(summary diff.Summary) {
 		return
 	}
 	r.upstream = fmt.Sprintf("the changes in %.200q may include upstream's, from a Git command such as pull, merge or submodule update", summary.Upstream)
-	r.warnf("%s: for a patch that applies upstream, compare with a checkpoint of upstream's files, as docs/tasks/use-git.md shows", r.upstream)
+	r.warnf("%s: for a patch that applies upstream, compare with a checkpoint of upstream's files, as docs/guides/use-git.md shows", r.upstream)
 }
 
 func (r *read) writePatch(ctx context.Context, w io.Writer) error {

@@ -55,7 +55,7 @@ func changedCopy(t *testing.T, base, sandbox string) *overlay {
 	return v
 }
 
-// applyExport follows docs/tasks/export.md. It returns the unpacked tar, and a copy of the base with the changes.
+// applyExport follows docs/reference/workspaces.md. It returns the unpacked tar, and a copy of the base with the changes.
 func applyExport(t *testing.T, v *overlay, withGit bool) (unpacked, applied string, omissions int) {
 	t.Helper()
 	var archive bytes.Buffer

@@ -1,4 +1,4 @@
-"""Derives the names of the workspaces and snapshots of a service's users, as docs/reference/object-names.md defines."""
+"""Derives the names of the workspaces and snapshots of a service's users, as docs/reference/workspaces.md defines."""
 
 import hashlib
 import re

@@ -40,7 +40,7 @@ def changes(sandbox, **options):
 
 
 def page_block(language):
-    page = Path(os.environ["REPOSITORY"], "docs/tasks/root.md").read_text()
+    page = Path(os.environ["REPOSITORY"], "docs/guides/root.md").read_text()
     return re.findall(f"```{language}\n(.*?)```", page, re.DOTALL)[0]
 
 

@@ -18,14 +18,14 @@ from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
 
 def test_the_page_works_as_printed(ada, capsys):
-    page = Path(os.environ["REPOSITORY"], "docs/tasks/sandbox-sdk.md").read_text()
+    page = Path(os.environ["REPOSITORY"], "docs/guides/sandbox-sdk.md").read_text()
     code = re.findall("```python\n(.*?)```", page, re.DOTALL)[0].replace("assistants", POOL).replace("ada", ada.name)
     exec(code.replace("SandboxClient(", "SandboxClient(connection, "), {"connection": CONNECTION})
     assert re.fullmatch(r"\[Change\(type='D', path='plan.txt', [^)]*\)\]\nb'step one, step two'\n", capsys.readouterr().out)
 
 
 def test_a_sandbox_sleeps_and_wakes_for_any_replica(sandboxes, ada):
-    page = Path(os.environ["REPOSITORY"], "docs/tasks/sandbox-sdk.md").read_text()
+    page = Path(os.environ["REPOSITORY"], "docs/guides/sandbox-sdk.md").read_text()
     [code] = [code for code in re.findall("```python\n(.*?)```", page, re.DOTALL) if "idle_timeout=" in code]
     names = {"SandboxClient": partial(SandboxClient, CONNECTION), "Workspace": Workspace, "keys": KEYS}
     exec(code.replace("assistants", POOL).replace("ada", ada.name), names)

@@ -1,4 +1,4 @@
-"""Follows docs/tasks/use-git.md, with the Git servers of sdk_git_test.go in place of github.com."""
+"""Follows docs/guides/use-git.md, with the Git servers of sdk_git_test.go in place of github.com."""
 
 import io
 import json
@@ -30,7 +30,7 @@ class Page:
     """The page for a new user, who is also the organization. `names` holds the variables of its code."""
 
     def __init__(self, user):
-        text = Path(os.environ["REPOSITORY"], "docs/tasks/use-git.md").read_text()
+        text = Path(os.environ["REPOSITORY"], "docs/guides/use-git.md").read_text()
         text = re.sub(r"\b(ada|acme)\b", user, text).replace("github.com", SERVER).replace("assistants", POOL)
         text = text.replace("SandboxClient(", "SandboxClient(connection, ")
         self.create, self.push, self.patch = re.findall("```python\n(.*?)```", text, re.DOTALL)

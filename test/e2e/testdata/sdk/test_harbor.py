@@ -1,4 +1,4 @@
-"""Runs Harbor's own command, as docs/tasks/harbor.md prints it. conftest.py checks that no claim is left."""
+"""Runs Harbor's own command, as docs/guides/harbor.md prints it. conftest.py checks that no claim is left."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from lab import NAMESPACE, claims, kubectl, until
 from node_mounts.harbor import Environment, RuntimeRequestError
 from roots import image
 
-PAGE = Path(os.environ["REPOSITORY"], "docs/tasks/harbor.md").read_text()
+PAGE = Path(os.environ["REPOSITORY"], "docs/guides/harbor.md").read_text()
 COMMAND = re.search(r"```sh\n(harbor run.*?)```", PAGE, re.DOTALL)[1]
 MUSL = image("musl")
 
