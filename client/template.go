@@ -58,7 +58,7 @@ type Runtime struct {
 	FSGroup int64
 
 	// UserNamespace gives the Pod its own user namespace (hostUsers: false). Its storage must support idmapped
-	// mounts, which NFS does not, and gVisor cannot run it: see docs/tasks/user-namespaces.md.
+	// mounts, which NFS does not, and gVisor cannot run it: see docs/guides/runtimes.md.
 	UserNamespace bool
 
 	// Names, Volume and MountPath must match the agent's settings; zero values select its defaults.

@@ -172,7 +172,7 @@ func TestAnIncompleteRuntimeIsRefused(t *testing.T) {
 
 // The page shows a template in full; this is what keeps it true.
 func TestTheDocsShowTheGeneratedTemplate(t *testing.T) {
-	page, err := os.ReadFile("../docs/tasks/build-a-pool.md")
+	page, err := os.ReadFile("../docs/reference/annotations.md")
 	must(t, err)
 	_, after, _ := strings.Cut(string(page), "```yaml\n")
 	text, _, found := strings.Cut(after, "```")

@@ -13,7 +13,7 @@ func home(target string) grant.Mount {
 	return grant.Mount{Kind: grant.KindHome, Source: "home/users/" + target, Target: target, AllowExec: true}
 }
 
-// docs/tasks/build-a-pool.md describes these cases.
+// docs/reference/mounts.md describes these cases.
 func TestEachLaunchGetsTheExpectedMounts(t *testing.T) {
 	attached := func(kind, delivery, target string) datalayer.Attachment {
 		return datalayer.Attachment{Kind: kind, Delivery: delivery, Source: "some/" + target, Target: target, Bridge: "b7"}

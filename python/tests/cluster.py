@@ -13,7 +13,7 @@ from node_mounts import ObjectName, object_name
 Json = dict[str, Any]
 
 REPOSITORY = Path(__file__).parents[2]
-GUIDE = (REPOSITORY / "docs/tasks/python.md").read_text()
+GUIDE = (REPOSITORY / "docs/guides/python.md").read_text()
 NAMESPACE = "datalayer-runtimes"  # the only one that the controllers serve
 GATEWAY = "runtime-pools.datalayer.io/node-mount-gateway"
 

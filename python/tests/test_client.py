@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from agent import UNKNOWN_COMMIT, Agent
-from cluster import GUIDE, NAMESPACE, Cluster, Json, until
+from cluster import NAMESPACE, Cluster, Json, until
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox
 from k8s_agent_sandbox.sandbox import Sandbox as SyncSandbox
 from kubernetes import config
@@ -331,11 +331,14 @@ def test_a_held_mount_hides_no_error_of_the_block_and_its_unmount_can_be_repeate
         mounts.unmount(agent.pod, "agent")
 
 
-def test_the_guides_example_of_a_copy_works(
-    mounts: Client, pod: str, repository: Repository, capsys: pytest.CaptureFixture[str]
-) -> None:
-    exec(GUIDE.split("```python\n")[3].split("```")[0], {"mounts": mounts, "sandbox": pod})
-    assert f"{repository.first}\n[Copy(id=" in capsys.readouterr().out
+def test_an_unmounted_copy_can_be_mounted_reset_and_discarded(mounts: Client, pod: str, repository: Repository) -> None:
+    app = Git("app", URL, "main", size="1.5Gi")
+    with mounts.mount(pod, app, user="ada") as mounted:
+        assert mounted.commits["app"] == repository.first
+    assert [copy.target for copy in mounts.copies(pod, user="ada")] == ["app"]
+    mounts.mount(pod, app, user="ada")
+    mounts.reset(pod, "app", user="ada")
+    mounts.discard(pod, "app", user="ada")
 
 
 def test_a_branch_stays_at_its_commit_until_its_copy_is_discarded(

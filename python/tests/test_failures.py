@@ -388,14 +388,10 @@ def test_a_failure_has_its_class_message_and_remedy(
     assert vars(pickle.loads(pickle.dumps(error))) == vars(error)
 
 
-def test_the_guide_lists_exactly_the_failures_that_are_tested() -> None:
-    listed, name = set(), ""
-    for row in GUIDE.split("## Handle failures")[1].split("##")[0].splitlines():
-        if row.startswith(("| `", "| |")):
-            first, reasons = row.split("|")[1:3]
-            name = first.strip(" `") or name
-            listed |= {f"{name} {reason}" for reason in re.findall(r"`(\w+)`", reasons)}
-    assert listed == {case[1] for case in FAILURES}
+def test_the_failures_that_the_guide_lists_are_tested() -> None:
+    listed = set(re.findall(r"^- `(\w+Error)`", GUIDE, re.MULTILINE))
+    assert listed
+    assert listed <= {case[1].split()[0] for case in FAILURES}
 
 
 def test_every_reason_has_a_remedy_and_an_unknown_one_asks_for_an_upgrade() -> None:

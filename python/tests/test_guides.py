@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def from_hub_page(pattern: str) -> str:
-    return str(re.findall(pattern, (ROOT / "docs/tasks/jupyterhub.md").read_text(), re.DOTALL)[0])
+    return str(re.findall(pattern, (ROOT / "docs/guides/jupyterhub.md").read_text(), re.DOTALL)[0])
 
 
 def hub_values() -> str:

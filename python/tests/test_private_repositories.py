@@ -1,4 +1,4 @@
-"""Follows docs/tasks/private-repositories.md with a real API server and a real Git server. The agent is a fake."""
+"""Follows docs/guides/mount-git.md with a real API server and a real Git server. The agent is a fake."""
 
 import base64
 import ipaddress
@@ -30,7 +30,7 @@ from repository import Repository
 from node_mounts import Git, GitError, InvalidArgumentError, PolicyDeniedError, Secret, Workspace, expand_name
 from node_mounts._git import resolve
 
-PAGE = (REPOSITORY / "docs/tasks/private-repositories.md").read_text()
+PAGE = (REPOSITORY / "docs/guides/mount-git.md").read_text()
 TOKEN = "hunter2-%s-'$(x)"
 ADA = "Ada.Lovelace@example.org"
 SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"

@@ -32,7 +32,7 @@ def work() -> Workspace:
 
 
 def test_the_guides_example_runs(mounts: Client, pod: str, repository: Repository) -> None:
-    example = GUIDE.split("## Workspaces")[1].split("```python\n")[1].split("```")[0]
+    example = GUIDE.split("## Keep a user's work")[1].split("```python\n")[1].split("```")[0]
     exec(example, {"mounts": mounts, "sandbox": pod})
 
 

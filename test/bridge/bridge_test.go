@@ -1,5 +1,5 @@
 // Package bridge tests the relay, the sharing client and the mount together, as
-// docs/tasks/share-a-folder.md describes them.
+// docs/reference/bridge.md describes them.
 package bridge
 
 import (

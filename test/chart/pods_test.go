@@ -249,7 +249,7 @@ func shapes() []shape {
 
 // podsOfTheDocs are the Pods in the YAML of the task pages.
 func podsOfTheDocs(t *testing.T) map[string]*corev1.Pod {
-	pages, err := filepath.Glob("../../docs/tasks/*.md")
+	pages, err := filepath.Glob("../../docs/*/*.md")
 	ok(t, err)
 	shown := map[string]*corev1.Pod{}
 	for _, page := range pages {

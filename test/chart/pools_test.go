@@ -76,7 +76,7 @@ func poolsPassStrictAdmission(t *testing.T, j *judge) {
 			wantError(t, admitPod("restricted", template), "")
 			verdict(t, admitSandbox(template), "runtimeClassName: gvisor")
 			// Decoding onto the template merges, as the page's command does.
-			ok(t, yaml.UnmarshalStrict(excerpt(t, "docs/tasks/gvisor.md", `(?s)patch sandboxtemplate .*?'(.*?)'`), &template))
+			ok(t, yaml.UnmarshalStrict(excerpt(t, "docs/guides/runtimes.md", `(?s)patch sandboxtemplate .*?'(.*?)'`), &template))
 			verdict(t, admitSandbox(template), "")
 		})
 	}

@@ -124,7 +124,7 @@ func (l *laptop) dialRelay(ctx context.Context) (net.Conn, error) {
 	return dialer.DialContext(ctx, "tcp", net.JoinHostPort(pods.Items[0].Status.PodIP, "9402"))
 }
 
-// localDirectoryIsMountedInARunningPod follows docs/tasks/share-a-folder.md.
+// localDirectoryIsMountedInARunningPod follows docs/guides/share-a-folder.md.
 func localDirectoryIsMountedInARunningPod(t *testing.T, w *usernsWorld) {
 	l := w.laptop
 	p := w.run(t, pooled(t, "sandbox", nil))

@@ -28,7 +28,7 @@ const (
 	copySize  = 64 << 20
 	// The tenants' IDs are not the default ones.
 	tenantUID, tenantGID = 4321, 765
-	// noDentryCache is the setting of docs/tasks/gvisor.md.
+	// noDentryCache is the setting of docs/guides/runtimes.md.
 	noDentryCache = `dcache = "0"`
 )
 

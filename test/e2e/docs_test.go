@@ -53,7 +53,7 @@ func TestDocumentedCommandsWork(t *testing.T) {
 	}
 	r.wantQuickstartRefused(t)
 	r.wantNoWarning(t, "--probe")
-	r.follow(t, "docs/tasks/grant.md", "")
+	r.follow(t, "docs/guides/grant.md", "")
 	movesAClaim(t, n, r)
 	addsAClaim(t, n, r)
 }
@@ -174,7 +174,7 @@ func (r reader) run(t *testing.T, script, input string) (string, error) {
 	return string(out), err
 }
 
-// runtimeClass is of the Pods of docs/tasks/gvisor.md, and has to be there before them.
+// runtimeClass is of the Pods of docs/guides/runtimes.md, and has to be there before them.
 const runtimeClass = `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: runsc}`
 
 // acceptsYAML fails unless the API server, with the chart's policies, takes every YAML
@@ -184,7 +184,7 @@ func (r reader) acceptsYAML(t *testing.T) {
 	if out, err := r.run(t, "kubectl apply -f - && kubectl apply --server-side -f $REPOSITORY/charts/node-mounts/files -f "+strings.Join(definitions, " -f ")+"; kubectl wait --for=condition=Established crd --all; kubectl create namespace jhub; kubectl config set-context --current --namespace=datalayer-runtimes", runtimeClass); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	// The template of build-a-pool.md has a privileged init container, and the page says that its namespace must admit it.
+	// The Go client's template has a privileged init container, and docs/guides/go.md says that its namespace must admit it.
 	r.do(t, "kubectl label namespace "+runtimes+" pod-security.kubernetes.io/enforce-")
 	must(t, filepath.WalkDir("../../docs", func(file string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(file) != ".md" {

@@ -32,7 +32,7 @@ import (
 // jupyterEnv is the archive of jupyterImage.
 const jupyterEnv, jupyterImage = "NODE_MOUNTS_JUPYTER", "docker.io/datalayer/node-mounts-jupyter:test"
 
-const jupyterHubPage = "docs/tasks/jupyterhub.md"
+const jupyterHubPage = "docs/guides/jupyterhub.md"
 
 // weatherBucket is the bucket of that page.
 const weatherBucket = "acme-weather"
@@ -62,7 +62,7 @@ trap '[ -z "${token:-}" ] || echo "$token" >token' EXIT
 unset BASH_ENV
 `
 
-// TestJupyterHubServersGetTheirFolders runs every command of docs/tasks/jupyterhub.md, in order, on an empty cluster.
+// TestJupyterHubServersGetTheirFolders runs every command of docs/guides/jupyterhub.md, in order, on an empty cluster.
 // The real hub and KubeSpawner start real Jupyter servers from the page's values.
 //
 //soak:only guides
@@ -81,7 +81,7 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 
 	r.follow(t, jupyterHubPage, "1. Build two images")
 	r.dir = filepath.Join(r.dir, "node-mounts")
-	for _, section := range []string{"2. Install Node Mounts", "3. Say what servers get", "4. Install the hub"} {
+	for _, section := range []string{"2. Install Node Mounts", "3. Define what servers may mount", "4. Install the hub"} {
 		r.follow(t, jupyterHubPage, section)
 	}
 	r.saveKubeconfig(t, "jhub", "hub")

@@ -56,7 +56,7 @@ func followBindingsGuide(t *testing.T, w *cowWorld) {
 		must(t, os.Chown(w.claim(dir), 1000, 100))
 		must(t, os.WriteFile(w.claim(dir, "name"), []byte(dir+"\n"), 0o644))
 	}
-	text, err := os.ReadFile("../../docs/tasks/mount-bindings.md")
+	text, err := os.ReadFile("../../docs/guides/mount-bindings.md")
 	must(t, err)
 	_, shown, _ := strings.Cut(string(text), "\n```yaml\n")
 	object, _, _ := strings.Cut(shown, "\n```")

@@ -13,7 +13,7 @@ import (
 // venvEnv is a new Python environment with the wheel, JupyterHub and agent-sandbox's SDK.
 const venvEnv = "NODE_MOUNTS_VENV"
 
-const pythonPage = "docs/tasks/python.md"
+const pythonPage = "docs/guides/python.md"
 
 // ordinaryUser may use the page's policy for the Pod "own".
 const ordinaryUser = `

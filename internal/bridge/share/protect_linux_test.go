@@ -143,7 +143,7 @@ func TestProtectionCanBeTurnedOff(t *testing.T) {
 }
 
 func TestTheGuideListsTheProtectedFiles(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/tasks/share-a-folder.md")
+	guide, err := os.ReadFile("../../../docs/reference/bridge.md")
 	must(t, err)
 	for row, list := range map[string]string{
 		"Protected names":                      protectedNames,

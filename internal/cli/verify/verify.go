@@ -175,7 +175,7 @@ func healthChecks() []Check {
 		{
 			Name:     "Shared volume serves user namespaces",
 			Impact:   "The shared volume cannot be idmapped, as with NFS: Pods with hostUsers: false are refused its directories. Other kinds and snapshots work.",
-			Remedy:   "Use a shared volume on CephFS or another filesystem with idmapped mounts, or remove hostUsers and isolate the Pods with gVisor: docs/tasks/user-namespaces.md.",
+			Remedy:   "Use a shared volume on CephFS or another filesystem with idmapped mounts, or remove hostUsers and isolate the Pods with gVisor: docs/guides/runtimes.md.",
 			evaluate: perClaim(checkClaimIDMap),
 		},
 		{

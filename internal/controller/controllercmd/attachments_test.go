@@ -20,7 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/test/await"
 )
 
-// docs/tasks/mount-bindings.md has the same two objects, and operator the same table.
+// docs/reference/mounts.md has the same two objects, and operator the same table.
 func launches(c cluster) {
 	c.mounts("contents", v1alpha1.PodSelector{Selector: &metav1.LabelSelector{
 		MatchLabels:      map[string]string{"environment": "ai"},

@@ -106,8 +106,8 @@ func codesPage(codes []grant.CodeInfo) string {
 	b.WriteString("# Codes\n\n")
 	fmt.Fprintf(&b, generated, "grant/code.go")
 	b.WriteString("A code explains why a target is not in its desired state. Codes appear in the status under `failed`, by target\n" +
-		"([how to read a status](../tasks/grant.md#the-status)). The last two apply to attachments and appear in the annotation\n" +
-		"`contents.datalayer.io/attachments` ([format](../tasks/build-a-pool.md#6-attachments)). A `MountBinding` or a\n" +
+		"([how to read a status](annotations.md#the-status)). The last two apply to attachments and appear in the annotation\n" +
+		"`contents.datalayer.io/attachments` ([format](mounts.md#attachments)). A `MountBinding` or a\n" +
 		"`MountSnapshot` has a [reason](reasons.md) instead.\n\n")
 	table(&b, "Code", "What happened", "What to do", "Final")
 	for _, c := range codes {

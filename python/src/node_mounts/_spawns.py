@@ -36,7 +36,7 @@ def check_overlap(volume_mounts: Iterable[Any], mount_volume: str) -> None:
                 remedy = (
                     f"Mount it outside {directory}: Jupyter's settings in /etc/jupyter, and other files in /srv. "
                     f"For a directory in {directory}, add a mount to a MountBinding instead. "
-                    "See docs/tasks/jupyterhub.md#other-files-and-volumes."
+                    "See docs/guides/jupyterhub.md#other-files-and-volumes."
                 )
                 raise invalid_argument("volume_mounts", message, remedy=remedy)
 
