@@ -1,5 +1,5 @@
 # The image with all Node Mounts binaries. `--target root` builds the root image instead.
-# docs/tasks/build-the-image.md has the commands.
+# docs/operations/install.md has the commands.
 #
 # Debian's and Ubuntu's Docker packages build without BuildKit, so use nothing that needs it, such as RUN --mount.
 # BUILDPLATFORM and TARGETARCH are then empty, which means the engine's own architecture.

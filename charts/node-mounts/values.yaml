@@ -57,7 +57,7 @@ sharedVolume:
   # Keep the shared volumes mounted while an agent is replaced, with a DaemonSet for each. Use it with CSI drivers that serve a mount from a process that exits with the last Pod using the claim.
   keepMounted: false
 
-# The store keeps workspaces and snapshots. By default it is a directory of the shared volume. For a bucket, see docs/tasks/store-in-a-bucket.md.
+# The store keeps workspaces and snapshots. By default it is a directory of the shared volume. For a bucket, see docs/operations/store-in-a-bucket.md.
 store:
   # Bucket of the store: `s3://BUCKET[/PREFIX][?region=&endpoint=&use_path_style=]`, `gs://BUCKET[/PREFIX]` or `azblob://CONTAINER[/PREFIX]?storage_account=`. It is public, and holds no credentials. Adds the store proxy, an unprivileged sidecar, to the agents and the workspace controller.
   url: ""
@@ -72,7 +72,7 @@ store:
   # ConfigMap in the release's namespace whose `ca.crt` is trusted for the bucket in addition to the system's CAs.
   # @schema name
   caConfigMap: ""
-  # Raise this by one when you replace the store with a backup or a copy: see docs/tasks/backup-and-restore.md. Mounted workspaces then save their present content to the new store. It can never be lowered.
+  # Raise this by one when you replace the store with a backup or a copy: see docs/reference/recovery.md. Mounted workspaces then save their present content to the new store. It can never be lowered.
   # @schema {minimum: 0, maximum: 1000000}
   generation: 0
   # The previous `url`, if only its `endpoint` has changed and both lead to the same data. That needs no new `generation`.
@@ -258,7 +258,7 @@ agent:
   # Maximum number of mounts per node.
   # @schema {minimum: 1, maximum: 20000}
   maxMountsPerNode: 512
-  # Percentage of free disk space below which the nodes' kubelet evicts Pods: the higher of `imagefs.available` and `nodefs.available`. Copies, checkouts, snapshots and caches stay a margin above it, of 2 to 10 GiB (see docs/tasks/manage-capacity.md). `0` lets them fill the disk. Unset, it is kubelet's default of 15, or 1 if kubeadm's ConfigMap `kubelet-config` turns these evictions off, as on kind.
+  # Percentage of free disk space below which the nodes' kubelet evicts Pods: the higher of `imagefs.available` and `nodefs.available`. Copies, checkouts, snapshots and caches stay a margin above it, of 2 to 10 GiB (see docs/operations/capacity.md). `0` lets them fill the disk. Unset, it is kubelet's default of 15, or 1 if kubeadm's ConfigMap `kubelet-config` turns these evictions off, as on kind.
   # @schema {type: integer, minimum: 0, maximum: 70}
   evictionThreshold: null
   # Port of `/healthz`, `/readyz`, `/metrics` and `/gateway`.

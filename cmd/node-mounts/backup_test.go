@@ -18,7 +18,7 @@ import (
 
 // documentedBackup returns the command of the guide's CronJob for buckets, from $URL to $OTHER.
 func documentedBackup(t *testing.T) string {
-	page, err := os.ReadFile("../../docs/tasks/backup-and-restore.md")
+	page, err := os.ReadFile("../../docs/operations/backup-and-restore.md")
 	must(t, err)
 	cronJob := regexp.MustCompile(`command: \[(.*), "s3://.*", "s3://.*"\]`).FindStringSubmatch(string(page))
 	return strings.ReplaceAll(cronJob[1], ",", "") + ` "$URL" "$OTHER"`

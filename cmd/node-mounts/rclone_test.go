@@ -18,7 +18,7 @@ import (
 
 // rcloneScripts returns the guide's commands, with local paths, and without those that need a cluster.
 func rcloneScripts(t *testing.T) (toBucket, toVolume string) {
-	page, err := os.ReadFile("../../docs/tasks/store-in-a-bucket.md")
+	page, err := os.ReadFile("../../docs/reference/recovery.md")
 	must(t, err)
 	local := strings.NewReplacer("/shared/", "./shared/", "my-bucket", storetest.Bucket)
 	var scripts []string

@@ -61,7 +61,7 @@ func hintOf(err error, command string) string {
 	case cmdline.ExitCode(err) == cmdline.ExitUsage:
 		return "see `" + command + " --help`"
 	case errors.Is(err, errNoPolicy):
-		return "ask an administrator for the ClusterRole node-mounts-user and the verb use on a policy that selects the namespace (docs/tasks/several-teams.md). " +
+		return "ask an administrator for the ClusterRole node-mounts-user and the verb use on a policy that selects the namespace (docs/operations/several-teams.md). " +
 			"Both need the Helm value controller.enabled=true. The verb delegate and the policy default need a ClusterRoleBinding. If you may not list the policies, pass --policy"
 	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; select the namespace with -n"

@@ -203,7 +203,7 @@ func (c caller) candidates(preferred string) ([]usablePolicy, error) {
 		return policies, nil
 	case c.absent:
 		return nil, cmdline.WithHint(fmt.Errorf("%w: there is none", errNoPolicy),
-			"the controller creates the policy default when it starts, unless controller.defaultPolicy is false: retry, or see docs/tasks/several-teams.md")
+			"the controller creates the policy default when it starts, unless controller.defaultPolicy is false: retry, or see docs/operations/several-teams.md")
 	case c.only != "":
 		return nil, fmt.Errorf("%w named %s in the namespace %s", errNoPolicy, c.only, c.namespace)
 	}

@@ -63,9 +63,9 @@ func TestGitRunsNoCodeOfTheSandboxAfterAnExtraction(t *testing.T) {
 	shell(`test -f files/README; test -z "$(find files -iname '*git*' ! -name .gitignore)"`)
 	shell(`for dir in $(find files -type d); do if git -C $dir rev-parse --git-dir; then exit 1; fi; done`)
 
-	page, err := os.ReadFile("../../docs/tasks/backup-and-restore.md")
+	page, err := os.ReadFile("../../docs/reference/recovery.md")
 	check(err)
-	recipe := regexp.MustCompile("(?s)### Get the commits.*?```sh\n(.*?)```").FindSubmatch(page)[1]
+	recipe := regexp.MustCompile("(?s)## Get the commits.*?```sh\n(.*?)```").FindSubmatch(page)[1]
 	if out := shell(strings.ReplaceAll(string(recipe), " /", " "+dir+"/")); !strings.Contains(out, "unpushed") || !strings.Contains(out, "is untrusted") {
 		t.Errorf("the page's commands print no commit, or no warning:\n%s", out)
 	}

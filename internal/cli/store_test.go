@@ -39,13 +39,12 @@ func TestStoreScripts(t *testing.T) {
 }
 
 func TestTheCommandsOfTheBackupGuideWork(t *testing.T) {
-	page, err := os.ReadFile("../../docs/tasks/backup-and-restore.md")
+	page, err := os.ReadFile("../../docs/operations/backup-and-restore.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	withoutCluster, _, _ := strings.Cut(string(page), "## Replace a lost store") // TestALostStoreIsReplaced runs the rest
 	script := ""
-	for _, block := range regexp.MustCompile("(?s)```(yaml|sh)\n(.*?)```").FindAllStringSubmatch(withoutCluster, -1) {
+	for _, block := range regexp.MustCompile("(?s)```(yaml|sh)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
 		if block[1] == "sh" {
 			script += block[2]
 			continue

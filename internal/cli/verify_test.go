@@ -325,7 +325,7 @@ func TestAnUnreachableClusterIsAnErrorAndNotAFailedCheck(t *testing.T) {
 	}
 }
 
-// readerRules are what docs/tasks/verify.md lists, without pods/exec.
+// readerRules are what docs/reference/security.md lists, without pods/exec.
 func readerRules() []rbacv1.PolicyRule {
 	reads := func(group string, resources ...string) rbacv1.PolicyRule {
 		return rbacv1.PolicyRule{APIGroups: []string{group}, Resources: resources, Verbs: []string{"get", "list"}}

@@ -37,7 +37,7 @@ func addsAClaim(t *testing.T, n *node.Node, r reader) {
 		t.Errorf("on the second claim: %q, %v", note, err)
 	}
 	must(t, os.MkdirAll(n.Path("/srv/homes/home/users/ada"), 0o755)) // the first claim is that of movesAClaim
-	if out := r.follow(t, "docs/tasks/manage-capacity.md", "Watch the free space"); !regexp.MustCompile(`(?m)^\d+\s+\S+/home/users/ada$`).MatchString(out) {
+	if out := r.follow(t, "docs/operations/capacity.md", "Watch the free space"); !regexp.MustCompile(`(?m)^\d+\s+\S+/home/users/ada$`).MatchString(out) {
 		t.Errorf("the page's command does not list the home folder:\n%s", out)
 	}
 	if out, err := r.run(t, upgradeCommand+"sharedVolume.extra.shard-2=null", ""); err == nil || !strings.Contains(out, "moving shard-2/users/ada off the claim homes-2") {

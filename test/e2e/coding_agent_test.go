@@ -80,6 +80,7 @@ git apply --numstat --apply ../fix.patch; "$`+venvEnv+`/bin/python" -m pytest -q
 		r.do(t, commands[0]+"\nkubectl apply -f - <<END\n"+codeBlocks(t, claimsPage, "yaml")[0]+"\nEND"+ready+commands[1]+ready)
 	})
 	t.Run("everything is removed", r.quickstartClean)
+	t.Run("going to production", func(t *testing.T) { r.goToProduction(t, bucket) })
 }
 
 func TestQuotedPythonIsFromTheExample(t *testing.T) {

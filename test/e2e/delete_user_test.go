@@ -20,7 +20,7 @@ import (
 
 // These are steps of TestJupyterHubServersGetTheirFolders. test/teams has the other names and owners.
 
-const deleteUserPage = "docs/tasks/delete-a-user.md"
+const deleteUserPage = "docs/operations/delete.md"
 
 // callHub sends a request to the hub as its administrator.
 func callHub(t *testing.T, r reader, method, path string) {
@@ -54,7 +54,7 @@ func deleteHubUser(t *testing.T, r reader, name string) string {
 	callHub(t, r, "DELETE", "users/"+url.PathEscape(name))
 	r.env = append(slices.Clone(r.env), "USER_NAME="+name)
 	const withoutHub = 1 // the block that names the folder in the other way
-	out := r.do(t, strings.Join(slices.Delete(commandBlocks(t, deleteUserPage, ""), withoutHub, withoutHub+1), ""))
+	out := r.do(t, strings.Join(slices.Delete(commandBlocks(t, deleteUserPage, "Delete a user"), withoutHub, withoutHub+1), ""))
 	t.Logf("%s:\n%s", deleteUserPage, out)
 	return out
 }

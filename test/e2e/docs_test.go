@@ -101,7 +101,7 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 		t.Errorf("Helm changes the claim under a mount: %v\n%s", err, out)
 	}
 	do("node-mounts revoke sandbox -n "+runtimes+" --all --wait", "")
-	r.follow(t, "docs/tasks/install.md", "Move an existing claim")
+	r.follow(t, "docs/reference/recovery.md", "Move an existing claim")
 	const volume = "{.spec.persistentVolumeReclaimPolicy} {.status.phase} {.spec.claimRef.namespace}"
 	if got := do("kubectl get pv homes -o jsonpath='"+volume+"'", ""); got != "Retain Bound "+system {
 		t.Errorf("the volume is %q", got)

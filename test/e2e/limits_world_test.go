@@ -102,7 +102,7 @@ func newTeamsWorld(t *testing.T) *teamsWorld {
 		"BUCKET=" + bucketName, "PODS=" + strings.Join(more, " --resource-name "),
 	}}
 	for _, section := range []string{"1. Serve the teams' namespaces", "2. Write the policies", "3. Say who may use them", "4. Give each user a Pod"} {
-		admin.follow(t, "docs/tasks/several-teams.md", section)
+		admin.follow(t, "docs/operations/several-teams.md", section)
 	}
 	admin.do(t, teamsSetup)
 	w.ada, w.cy = newTeamUser(t, admin.dir, "ada", "red"), newTeamUser(t, admin.dir, "cy", "blue")

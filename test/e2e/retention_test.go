@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
-const retentionPage = "docs/tasks/delete-and-restore.md"
+const retentionPage = "docs/operations/delete.md"
 
 // workspaceManifest returns a workspace that a service keeps for a user. base has further fields of its spec.
 func workspaceManifest(name, user, base string) string {
@@ -238,7 +238,7 @@ func (r restoring) recreateNamespace(t *testing.T) {
 		r.do(t, "kubectl exec resumed -- sh -c 'echo unsaved >"+inPod+"/work/last'; kubectl delete namespace "+runtimes)
 	})
 	r.createNamespace(t)
-	r.follow(t, retentionPage, "Allow adoption in a new namespace or cluster")
+	r.follow(t, recoveryPage, "Allow adoption in a new namespace or cluster")
 	r.wantFiles(t)
 	wantMatch(t, r.do(t, "kubectl exec resumed -- cat "+inPod+"/work/last"), "^unsaved$")
 }
@@ -257,9 +257,9 @@ kubectl get crd -o name | grep mounts.datalayer.io | xargs kubectl delete`)
 func (r restoring) restoreIntoNewCluster(t *testing.T) {
 	r.restoreAndWait(t)
 	wantMatch(t, r.do(t, "node-mounts retained list -n "+system), "^"+runtimes+" +Workspace +app +ada .* OtherCluster +on request ")
-	r.do(t, strings.TrimPrefix(codeBlocks(t, retentionPage, "console")[0], "$ "))
+	r.do(t, strings.TrimPrefix(codeBlocks(t, recoveryPage, "console")[0], "$ "))
 	findCluster := "OLD_CLUSTER=$(kubectl get retaineddata -n " + system + " -o jsonpath='{.items[0].data.cluster}')\n"
-	r.do(t, findCluster+strings.TrimPrefix(codeBlocks(t, retentionPage, "console")[1], "$ "))
+	r.do(t, findCluster+strings.TrimPrefix(codeBlocks(t, recoveryPage, "console")[1], "$ "))
 	r.wantFiles(t)
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/test/storetest"
 )
 
-const storePage = "docs/tasks/store-in-a-bucket.md"
+const storePage = "docs/operations/store-in-a-bucket.md"
 
 // TestAnAdministratorSetsUpABucket runs its subtests in order, on two nodes that have no store at first. The kind git is
 // off, which gives the agent its lowest default memory limit.

@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	backupPage = "docs/tasks/backup-and-restore.md"
+	recoveryPage = "docs/reference/recovery.md"
 	// listFiles prints a digest of each file beneath the working directory, in a Pod or in the lab. It skips .git, and
 	// the files of the image, which the store does not hold.
 	listFiles = `find . -type f | grep -Ev '^./(.git/|bin/|work/|VERSION)' | LC_ALL=C sort | xargs sha256sum`
@@ -57,7 +57,7 @@ type drill struct {
 	files, backedUp map[string]string
 }
 
-// TestALostStoreIsReplaced follows the backup's page twice while sandboxes run: into a new bucket, and then into the
+// TestALostStoreIsReplaced follows the recovery page twice while sandboxes run: into a new bucket, and then into the
 // same one. Each subtest needs the ones before it.
 //
 //soak:only stores
@@ -251,7 +251,7 @@ func (d *drill) follow(t *testing.T, block int, env ...string) string {
 	t.Helper()
 	r := d.administrator
 	r.env = slices.Concat(env, []string{"BACKUP_URL=" + d.backupURL, "STORE_URL=" + d.url("new"), fmt.Sprint("GENERATION=", d.generation), "NAMESPACE=" + runtimes})
-	return r.do(t, commandBlocks(t, backupPage, "Replace a lost store")[block])
+	return r.do(t, commandBlocks(t, recoveryPage, "Replace a lost store")[block])
 }
 
 func (d *drill) backUp(t *testing.T) {

@@ -24,7 +24,7 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 	r := reader{dir: t.TempDir(), kubeconfig: l.Kubeconfig()}
 	follow := func(section string, patterns ...string) {
 		t.Helper()
-		out := r.follow(t, "docs/tasks/several-teams.md", section)
+		out := r.follow(t, "docs/operations/several-teams.md", section)
 		for _, pattern := range patterns {
 			if !regexp.MustCompile("(?m)" + pattern).MatchString(out) {
 				t.Errorf("the output of %q does not match %q", section, pattern)

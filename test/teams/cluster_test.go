@@ -1,4 +1,4 @@
-// Package teams_test sets up docs/tasks/several-teams.md on a real API server, with the rendered chart, the
+// Package teams_test sets up docs/operations/several-teams.md on a real API server, with the rendered chart, the
 // controller and the CLI, and checks who gets what. There is no node, so the Pods' grants are the result.
 package teams_test
 
@@ -114,7 +114,7 @@ func newCluster(t *testing.T) *cluster {
 // follow runs the commands of one section of the guide. It only records the arguments of helm, for install.
 func (c *cluster) follow(t *testing.T, section string) {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/tasks/several-teams.md")
+	text, err := os.ReadFile("../../docs/operations/several-teams.md")
 	must(t, err)
 	_, rest, _ := strings.Cut(string(text), "\n## "+section+"\n")
 	rest, _, _ = strings.Cut(rest, "\n## ")

@@ -17,7 +17,7 @@ import (
 
 // deleteHomeCommand returns the command of the Job in the guide. test/e2e runs the Job itself.
 func deleteHomeCommand(t *testing.T) []string {
-	text, err := os.ReadFile("../../docs/tasks/delete-a-user.md")
+	text, err := os.ReadFile("../../docs/operations/delete.md")
 	must(t, err)
 	_, rest, _ := strings.Cut(string(text), "kubectl create -f - -o name\n")
 	manifest, _, _ := strings.Cut(rest, "\nEND\n")

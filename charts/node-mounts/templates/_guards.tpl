@@ -124,7 +124,7 @@ match agentconfig's Config.KeepsStore.
 
 {{- /* How to confirm a change of the store. Takes the old configuration. */ -}}
 {{- define "node-mounts.storeMoveRemedy" -}}
-unmount all workspaces and copy the store (docs/tasks/store-in-a-bucket.md#change-the-store) or, if it is lost, leave them mounted and copy its backup (docs/tasks/backup-and-restore.md#replace-a-lost-store), and then also set store.generation to {{ add1 (.store).generation }}
+unmount all workspaces and copy the store (docs/reference/recovery.md#change-the-store) or, if it is lost, leave them mounted and copy its backup (docs/reference/recovery.md#replace-a-lost-store), and then also set store.generation to {{ add1 (.store).generation }}
 {{- end -}}
 
 {{- /*

@@ -153,7 +153,7 @@ func (f *directoryErrors) err(problem string) error {
 	}
 	err := fmt.Errorf("%s %s", cmdline.Plural(count, "directory", "directories"), problem)
 	if f.damaged > 0 {
-		return cmdline.CheckFailed(err, "docs/tasks/backup-and-restore.md has the remedies")
+		return cmdline.CheckFailed(err, "docs/reference/recovery.md has the remedies")
 	}
 	return err
 }

@@ -177,7 +177,7 @@ func checkCopyOnWrite(f Facts) []Result {
 		r := Result{Status: OK, Detail: fmt.Sprintf("room for %s of the default %s; %s of %s reserved", cmdline.Plural(copies, "more copy", "more copies"),
 			grant.FormatSize(grant.DefaultSize), cmdline.FormatBytes(cow.Used), cmdline.FormatBytes(cow.Budget))}
 		if copies == 0 || available <= cow.Budget/10 {
-			r.Status, r.Hint = Warn, "Revoke copy-on-write mounts on that node, grant smaller sizes, or free space on its disk: docs/tasks/manage-capacity.md."
+			r.Status, r.Hint = Warn, "Revoke copy-on-write mounts on that node, grant smaller sizes, or free space on its disk: docs/operations/capacity.md."
 		}
 		return r
 	})

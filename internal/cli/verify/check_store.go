@@ -174,7 +174,7 @@ func describeProbe(store string, err error) Result {
 	case exit.Status == cmdline.ExitCheckFailed:
 		return Result{
 			Status: Fail, Detail: store + " cannot fence, so it is not used: " + oneLine(exit),
-			Hint: "Set store.url to a server that enforces conditional writes: docs/tasks/store-in-a-bucket.md lists them. A gateway before it must pass them on.",
+			Hint: "Set store.url to a server that enforces conditional writes: docs/operations/store-in-a-bucket.md lists them. A gateway before it must pass them on.",
 		}
 	}
 	return Result{Status: Fail, Detail: store + ": " + oneLine(exit)}

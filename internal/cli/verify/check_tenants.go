@@ -35,7 +35,7 @@ const EnforceLabel = "pod-security.kubernetes.io/enforce"
 const (
 	sharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole shared volume, " +
 		"run as the controller's account, join the relay's Service, or pose as the supervisor"
-	sharedNamespaceHint = "Install into a dedicated namespace: docs/tasks/install.md#move-an-existing-claim. " +
+	sharedNamespaceHint = "Install into a dedicated namespace: docs/reference/recovery.md#move-an-existing-claim. " +
 		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
 )
 

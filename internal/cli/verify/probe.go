@@ -100,7 +100,7 @@ func steps() []step {
 		{"a read-only grant refuses a write", "Compare the agent's version with the CLI's.", checkReadOnly},
 		{"the mount survives a container restart", "The container runtime does not propagate the node's mounts into new containers: check mountPropagation and the runtime's configuration.", checkRestart},
 		{"a revoked mount is unmounted", "A process may hold it: `node-mounts status` shows the Pod and the reason.", checkRevoke},
-		{"the Pod is deleted in time", "See docs/tasks/troubleshoot.md.", deletePod},
+		{"the Pod is deleted in time", "See docs/operations/troubleshoot.md.", deletePod},
 	}
 }
 

@@ -121,7 +121,7 @@ func accessChecks() []Check {
 		{
 			Name:     "No leaked mounts",
 			Impact:   "A Pod with a leaked mount will hang in Terminating.",
-			Remedy:   "`node-mounts status` shows the Pods; to free them, see docs/tasks/troubleshoot.md.",
+			Remedy:   "`node-mounts status` shows the Pods; to free them, see docs/operations/troubleshoot.md.",
 			evaluate: checkLeakedMounts,
 		},
 	}
@@ -163,7 +163,7 @@ func healthChecks() []Check {
 		{
 			Name:     "Shared volumes have free space",
 			Impact:   "A shared volume has less than 10% of its bytes or inodes free (warn), or is full (fail): writes then fail for all its users.",
-			Remedy:   "Find the largest home folders, then delete files, expand the volume or add another: docs/tasks/manage-capacity.md.",
+			Remedy:   "Find the largest home folders, then delete files, expand the volume or add another: docs/operations/capacity.md.",
 			evaluate: perClaim(checkCapacity),
 		},
 		{
@@ -201,7 +201,7 @@ func storeChecks() []Check {
 			Impact: "An agent or the workspace controller cannot use the store's bucket now, or that ignores the conditional writes which keep two nodes from writing one workspace. " +
 				"Workspaces are then neither resumed nor saved there; their nodes keep the changes. Without any store, the row names the values to set.",
 			Remedy: "Fix what the store proxy reports: check store.url, the Secret in store.secretName or the workload identity, its rights on the bucket, and the network. " +
-				"See docs/tasks/store-in-a-bucket.md.",
+				"See docs/operations/store-in-a-bucket.md.",
 			evaluate: checkStore,
 		},
 	}
@@ -313,7 +313,7 @@ func single(status Status, detail string) []Result {
 func readFailure(what string, err error) []Result {
 	return []Result{{
 		Status: Fail, Detail: "could not be checked: " + what + ": " + oneLine(err),
-		Hint: "docs/tasks/verify.md lists the permissions that verify needs.",
+		Hint: "docs/reference/security.md lists the permissions that verify needs.",
 	}}
 }
 

@@ -22,7 +22,7 @@ func (r *Reconciler) CheckAdoption(ctx context.Context, o client.Object, dir cat
 		r.RequestRetention(dir.Namespace, dir.ID) // the administrator needs its RetainedData
 		if stored.Cluster != namespace.Cluster {
 			return access.Problemf(v1alpha1.ReasonAdoptionNotAllowed,
-				"the store has data of this %s from another cluster, which may still use it: choose another name, or give this cluster a store of its own; if this cluster replaces that one, see docs/tasks/delete-and-restore.md", stored.Kind)
+				"the store has data of this %s from another cluster, which may still use it: choose another name, or give this cluster a store of its own; if this cluster replaces that one, see docs/reference/recovery.md", stored.Kind)
 		}
 		return access.Problemf(v1alpha1.ReasonAdoptionNotAllowed,
 			"the store has data of this %s from an earlier namespace of this name: a cluster administrator can allow its adoption with `node-mounts retained allow %s`", stored.Kind, dir.Namespace)

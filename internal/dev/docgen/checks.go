@@ -11,7 +11,7 @@ func checksPage(checks []nodechecks.Check, steps []string) string {
 	var b strings.Builder
 	b.WriteString("# Checks\n\n")
 	fmt.Fprintf(&b, generated, "internal/cli/verify/verify.go")
-	b.WriteString("The checks that `node-mounts verify` runs, in order ([how to use it](../tasks/verify.md)).\n\n")
+	b.WriteString("The checks that `node-mounts verify` runs, in order ([how to use it](../operations/troubleshoot.md)).\n\n")
 	table(&b, "Check", "What a failure means", "What to do")
 	for _, c := range checks {
 		row(&b, c.Name, c.Impact, c.Remedy)

@@ -15,7 +15,7 @@ func cliPage(root *cobra.Command) string {
 	b.WriteString("# Command line\n\n")
 	fmt.Fprintf(&b, generated, "internal/cli")
 	b.WriteString(root.Short + ". The same binary works as the\nkubectl plugin " + code("kubectl node-mounts") + " " +
-		"([setup](../tasks/install.md#as-a-kubectl-plugin)).\nFailures print an `error:` line and, where possible, a `hint:` line with what to do.\n\n")
+		"([setup](../operations/install.md#as-a-kubectl-plugin)).\nFailures print an `error:` line and, where possible, a `hint:` line with what to do.\n\n")
 	table(&b, "Command", "Description")
 	for _, cmd := range visibleCommands(root) {
 		row(&b, fmt.Sprintf("[%s](#%s)", code(cmd.Name()), cmd.Name()), cmd.Short)

@@ -138,7 +138,7 @@ func valuesPage(values []value) string {
 	b.WriteString("# Chart node-mounts\n\n")
 	b.WriteString("<!-- Written by `make docs`. Edit the comments in values.yaml instead. -->\n\n")
 	b.WriteString("Runs the Node Mounts agent on every node. For installation steps and checks, see\n" +
-		"[the guide](https://github.com/datalayer/node-mounts/blob/main/docs/tasks/install.md). The minimal values are:\n\n" +
+		"[the guide](https://github.com/datalayer/node-mounts/blob/main/docs/operations/install.md). The minimal values are:\n\n" +
 		"```yaml\nnamespaces: [sandboxes]\nsharedVolume:\n  claimName: shared-fs   # in the release's namespace\n```\n\n" +
 		"The chart rejects keys that are not in these tables, and incompatible combinations of values.\n")
 	var own []value // top-level values that are not groups

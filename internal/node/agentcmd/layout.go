@@ -93,7 +93,7 @@ func (l layout) checkStore(old layout, copies []overlay.Info) error {
 	}
 	return withHint(fmt.Errorf("the store (store.url, or else sharedVolume.claimName) was %s, and the new value would strand %s", old.Store, what),
 		keep+"Restore the value or, if you have replaced the store, also set store.generation to %d: "+
-			"see docs/tasks/backup-and-restore.md#replace-a-lost-store", old.StoreGeneration+1)
+			"see docs/reference/recovery.md#replace-a-lost-store", old.StoreGeneration+1)
 }
 
 // adoptLayout stores l in file for the next agent, unless l would strand a mount of the previous

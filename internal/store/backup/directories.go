@@ -1,5 +1,5 @@
 // Package backup works on a whole store without a cluster: it finds its directories, copies them to another store while
-// saves and pruning run, and repairs damaged packs from such a copy. docs/tasks/backup-and-restore.md is the guide.
+// saves and pruning run, and repairs damaged packs from such a copy. docs/operations/backup-and-restore.md is the guide.
 package backup
 
 import (

@@ -1,5 +1,5 @@
 // Package audit writes the audit trail: one structured log line for each mount,
-// unmount, refusal and discard. docs/tasks/audit.md documents the fields, which are a contract.
+// unmount, refusal and discard. docs/reference/security.md documents the fields, which are a contract.
 package audit
 
 import (

@@ -85,7 +85,7 @@ func TestTheDocumentedQueryFindsThePodsThatMountedADirectoryOnAGivenDay(t *testi
 
 // runDocumentedQuery runs the jq command of the page on a log, and returns the Pods that it prints.
 func runDocumentedQuery(dir string, log []byte) (pods []string, err error) {
-	page, err := os.ReadFile("../../../docs/tasks/audit.md")
+	page, err := os.ReadFile("../../../docs/operations/monitor.md")
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,31 @@
+package e2e_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// adaptProductionValues drops the block that needs the Prometheus operator, and adds the Git server of offlineClone.
+const adaptProductionValues = `
+sed -i '/^monitoring:/,$d' examples/production/values.yaml
+grep ^kinds: examples/coding-agent/values.yaml >>examples/production/values.yaml
+`
+
+// runExampleAsService runs the quickstart's program in the Pod that stands in for the reader's service.
+const runExampleAsService = `
+kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants
+kubectl -n coding-agent wait --for=condition=Ready --timeout=10m pod/service
+tar -c python/{LICENSE,README.md,pyproject.toml,requirements-test.txt,src} | kubectl -n coding-agent exec -i service -- tar -xo
+kubectl -n coding-agent exec service -- pip install --quiet --constraint python/requirements-test.txt './python[sandboxes]'
+kubectl -n coding-agent exec -i service -- python3 -u - <examples/coding-agent/main.py
+`
+
+// goToProduction runs all commands of the checklist, on a cluster that has agent-sandbox but not Node Mounts.
+func (r reader) goToProduction(t *testing.T, bucket *bucketStore) {
+	commands := strings.Join(commandBlocks(t, "docs/operations/production.md", ""), "")
+	r.env = slices.Concat(r.env, []string{"TAG=v1", "STORE_URL=" + bucket.front.URL("production"), "COMMANDS=" + commands})
+	r.do(t, adaptProductionValues)
+	bucket.wantNoCredentialIn(t, "the checklist's output", r.do(t, withDocker+`bash -euc "$COMMANDS"`))
+	wantMatch(t, r.do(t, runExampleAsService), `with the winner promoted: \d+ passed$`)
+}
