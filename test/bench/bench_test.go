@@ -1,7 +1,7 @@
 // Package bench measures the cost of a grant relative to three baselines: the raw system
 // calls, a bare round trip through the API server, and a plain git clone.
 //
-// Each benchmark runs once, whatever b.N is, and replaces its part of docs/performance.md through package results.
+// Each benchmark runs once, whatever b.N is, and replaces its part of RESULTS.md through package results.
 // Timings vary between machines and over time, so both sides of each comparison are measured alternately and reported
 // as a ratio.
 package bench

@@ -61,7 +61,7 @@ func BenchmarkRoundTrips(b *testing.B) {
 ## Round trips to the bucket
 
 The requests of a node agent while its caller waits, for a small workspace with an empty base. *In a row* is the longest
-chain of requests that do not overlap: multiply it by your bucket's latency. [The fence](adr/0066-a-writer-settles-before-it-relies-on-the-head.md)
+chain of requests that do not overlap: multiply it by your bucket's latency. [The fence](../../docs/adr/0066-a-writer-settles-before-it-relies-on-the-head.md)
 needs its share to rule out a second writer, and the packs carry the files. The last column adds the workspace
 controller's, which its tests count: three to create a workspace, and two to read the result of a call.
 From %[1]smake bench BENCH=RoundTrips%[1]s, with MinIO, on %[2]s.

@@ -243,7 +243,7 @@ func (r *report) claimSteps(cold []time.Duration, alone, home, keys *claimScenar
 	r.printf(`
 ### From the claim to the application
 
-The pool, the claim and the MountBinding are those of [the guide](guides/sandbox-claims.md), with runc and agent-sandbox's
+The pool, the claim and the MountBinding are those of [the guide](../../docs/guides/sandbox-claims.md), with runc and agent-sandbox's
 default settings. The clock starts before the request that creates the claim. The MountBinding follows when that
 returns, as with %[1]skubectl apply%[1]s. In every column, the pool meanwhile starts its next Pod on the same cores.
 

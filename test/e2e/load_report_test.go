@@ -17,7 +17,7 @@ import (
 // it, nothing is written.
 const reportEnv = "NODE_MOUNTS_REPORT"
 
-// report is what a run has measured: Markdown for the page's appendix, and the comparisons of its chart.
+// report is what a run has measured: Markdown for test/bench/RESULTS.md, and the comparisons of its chart.
 type report struct {
 	strings.Builder
 	machine     string

@@ -198,9 +198,9 @@ func TestRootsAreMeasured(t *testing.T) {
 	w := newRootWorld(t)
 	pushAssets(t)
 	r.printf(`
-From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](guides/root.md) and an image of Debian with
+From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](../../docs/guides/root.md) and an image of Debian with
 a conda environment, which the node has. The cold sandbox runs that image itself, with %[1]ssandboxd%[1]s from an init container.
-A node's first use starts [a holder Pod](guides/mount-a-volume.md#holders), which stays for five minutes after the last.
+A node's first use starts [a holder Pod](../../docs/guides/mount-a-volume.md), which stays for five minutes after the last.
 The compile is of a C library, and the tests are a Python project's. Milliseconds, the median of alternating turns
 (minimum to maximum). The store is in MinIO, at %[2]d ms per request.
 `, "`", bucketLatency.Milliseconds())

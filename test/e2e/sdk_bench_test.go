@@ -72,7 +72,7 @@ func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	costs.reportCalls(r)
 	costs.reportRatios(r)
 	t.Logf("\n%s", r)
-	r.write(t, "sdk", "agent-sandbox's SDK, on a real node")
+	r.write(t, "sdk", "Resuming a workspace that is saved in a bucket")
 }
 
 // wakeTimes is the output of testdata/sdk/wake_times.py.
@@ -89,7 +89,7 @@ func TestWakesAreMeasured(t *testing.T) {
 	var times wakeTimes
 	measureSDK(t, "wake_times.py", &times)
 	r.printf(`
-From a command to [a sleeping sandbox](guides/sandbox-sdk.md#sleep-and-wake) until its output, with a key and a workspace
+From a command to [a sleeping sandbox](../../docs/guides/sandbox-sdk.md) until its output, with a key and a workspace
 of %d files in MinIO at %d ms per request. agent-sandbox's resume starts a Pod of plain sandboxd, whose image is on the
 node, and which has no volume to attach and no files. Times are medians in milliseconds (minimum to maximum).
 `, times.Files, bucketLatency.Milliseconds())
@@ -146,8 +146,8 @@ func (w sdkWorld) serveBenchmark(t *testing.T) string {
 
 func (c sdkCosts) reportCalls(r *report) {
 	r.printf(`
-One user, with the pool and the account of [the guide](tasks/agent-sandbox.md), and a store in MinIO at %d ms per request.
-Each of %d turns gives a new workspace [real Python packages](../test/e2e/testdata/sdk/packages.txt): %d files with %.0f MB.
+One user, with the pool and the account of [the guide](../../docs/getting-started/quickstart.md), and a store in MinIO at %d ms per request.
+Each of %d turns gives a new workspace [real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB.
 Every later save follows a change of one line, and every file that comes back is verified. A call that returns a sandbox
 mounts a key too, and is measured until the first command's output. Meanwhile the pool starts its next Pod on the same
 cores, which a second node also shares. The requests and bytes are the whole cluster's during the call.
@@ -186,5 +186,7 @@ pool of plain %[1]ssandboxd%[1]s. Its volume is a new local directory, so nothin
 	row("the SDK's own client, without mounts", c.Calls.Plain, "")
 	row("the SDK's own client, with `volume_claim_templates`", c.Calls.Volume, "")
 	r.compare("From create_sandbox to the first command's output",
-		medianBar("volume_claim_templates", c.Calls.Volume.Took), medianBar("key and resumed workspace", c.Calls.Resume.Took))
+		medianBar("new Pod with an empty volume", c.Calls.Volume.Took),
+		medianBar("warm Pod with the workspace, on the same node", c.Calls.Resume.Took),
+		medianBar("warm Pod with the workspace, on a new node", c.Calls.ResumeElsewhere.Took))
 }

@@ -15,10 +15,9 @@ import (
 const columns = 120
 
 // prosePages returns the pages whose width is checked, relative to the module's root.
-// docs/performance.md is exempt because `make bench` generates it.
 func prosePages() (pages []string, err error) {
 	err = filepath.WalkDir("docs", func(path string, _ fs.DirEntry, err error) error {
-		if filepath.Ext(path) == ".md" && path != filepath.Join("docs", "performance.md") {
+		if filepath.Ext(path) == ".md" {
 			pages = append(pages, path)
 		}
 		return err

@@ -7,12 +7,12 @@ import (
 	"strings"
 )
 
-// The layout, in pixels. Labels end left of barsLeft, and a duration follows its bar.
+// The layout, in pixels. Each label is above its bar, so that the chart is narrow enough for a phone.
 const (
-	chartWidth, margin   = 720, 20
-	barsLeft, longestBar = 200, 430
-	barHeight, rowHeight = 16, 22
-	taskHeight           = 30
+	chartWidth, margin   = 520, 20
+	longestBar           = 416
+	barHeight, rowHeight = 14, 40
+	taskHeight           = 32
 )
 
 // A chart has its own background, because an <img> cannot detect whether the page is light or dark.
@@ -41,13 +41,13 @@ func drawChart(p Part) string {
 			}
 			y += rowHeight
 			width := max(b.Millis*scale, 1)
-			text(barsLeft-10, y, ` text-anchor="end"`, b.Label)
-			fmt.Fprintf(&body, "  <rect x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\" fill=%q/>\n", barsLeft, y-barHeight+3, width, barHeight, color)
-			text(barsLeft+width+8, y, "", b.duration())
+			text(margin, y-barHeight-2, "", b.Label)
+			fmt.Fprintf(&body, "  <rect x=\"%d\" y=\"%d\" width=\"%.1f\" height=\"%d\" fill=%q/>\n", margin, y-barHeight+3, width, barHeight, color)
+			text(margin+width+8, y, "", b.duration())
 		}
 	}
 	y += taskHeight
-	text(margin, y, ` font-size="12" fill="`+footerColor+`"`, "Shorter is better. "+p.Machine)
+	text(margin, y, ` font-size="12" fill="`+footerColor+`"`, "Shorter is better. Blue bars are Node Mounts.")
 	height := y + margin - 4
 	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %[1]d %[2]d" width="%[1]d" height="%[2]d" role="img" font-family="Helvetica, Arial, sans-serif" font-size="14" fill=%[3]q>
   <title>%[4]s</title>

@@ -1,6 +1,6 @@
-// Package results keeps what the benchmarks measured in docs/performance.json, and draws
-// docs/performance.md and its charts from that file alone. So one part can be measured again, and the
-// drawing changed, without running the other benchmarks.
+// Package results keeps what the benchmarks measured in test/bench/performance.json. From that file alone, it draws
+// docs/performance.md with its charts for users, and test/bench/RESULTS.md with every figure for contributors. So one
+// part can be measured again, and the drawing changed, without running the other benchmarks.
 package results
 
 import (
@@ -15,9 +15,11 @@ import (
 	"time"
 )
 
+// These paths are relative to the directory docs.
 const (
-	dataFile = "performance.json"
-	pageFile = "performance.md"
+	dataFile   = "../test/bench/performance.json"
+	reportFile = "../test/bench/RESULTS.md"
+	pageFile   = "performance.md"
 )
 
 // Part is what one benchmark measured in one run.
@@ -28,7 +30,7 @@ type Part struct {
 	Machine string `json:"machine"`
 	// Chart is the part's headline, or nil.
 	Chart *Chart `json:"chart,omitempty"`
-	// Details are lines of Markdown for the appendix. They begin with a heading of level 2.
+	// Details are lines of Markdown for test/bench/RESULTS.md. They begin with a heading of level 2.
 	Details []string `json:"details"`
 }
 
@@ -59,8 +61,8 @@ func Took(label string, d time.Duration) Bar {
 // Lines splits Markdown for [Part.Details]. One line per element keeps diffs of the data file readable.
 func Lines(markdown string) []string { return strings.Split(strings.TrimSpace(markdown), "\n") }
 
-// Update replaces the parts of these names in the data file of the directory docs, appends new ones,
-// and draws the page and all charts. Without parts, it only draws.
+// Update replaces the parts of these names in the data file, appends new ones, and draws both pages and all charts.
+// docs is the repository's directory of that name. Without parts, it only draws.
 func Update(docs string, measured ...Part) error {
 	parts, err := load(docs)
 	if err != nil {
@@ -96,7 +98,7 @@ func load(docs string) (parts []Part, err error) {
 	return parts, nil
 }
 
-// render returns the data file, the page and the charts, by their paths in docs.
+// render returns the data file, the pages and the charts, by their paths relative to docs.
 func render(parts []Part) (map[string]string, error) {
 	files := map[string]string{}
 	for _, p := range parts {
@@ -117,7 +119,9 @@ func render(parts []Part) (map[string]string, error) {
 	if err := encoder.Encode(parts); err != nil {
 		return nil, err
 	}
-	files[dataFile], files[pageFile] = data.String(), drawPage(parts)
+	files[dataFile] = data.String()
+	files[pageFile] = drawPage(parts)
+	files[reportFile] = drawReport(parts)
 	return files, nil
 }
 

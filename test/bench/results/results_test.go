@@ -24,8 +24,22 @@ func TestThePageAndTheChartsMatchTheDataFile(t *testing.T) {
 	must(t, err)
 	for name, want := range files {
 		if read(t, committed, name) != want {
-			t.Errorf("docs/%s is stale: run `make bench BENCH=Draw`", name)
+			t.Errorf("%s is stale: run `make bench BENCH=Draw`", filepath.Join("docs", name))
 		}
+	}
+}
+
+func TestThePageShowsEveryChartAndTheSDKsCalls(t *testing.T) {
+	parts, err := load(committed)
+	must(t, err)
+	page := drawPage(parts)
+	for _, p := range parts {
+		if p.Chart != nil && !strings.Contains(page, p.chartFile()) {
+			t.Errorf("the page lacks the chart of %q: add it to sections", p.Name)
+		}
+	}
+	if !strings.Contains(page, "\n| rewind | ") || strings.Contains(page, "| without mounts |") {
+		t.Errorf("the page does not show just the first table of the part sdk:\n%s", page)
 	}
 }
 
@@ -36,7 +50,7 @@ func TestMeasuringOnePartRedrawsItAndKeepsTheOthers(t *testing.T) {
 	must(t, Update(docs, part("first", 40*time.Millisecond)))
 
 	const rows = "| first | ours: 40 ms | slow: 8.0 s<br>fast: 4.0 s | 100.0 |\n| second | ours: 2.0 s | slow: 8.0 s<br>fast: 4.0 s | 2.0 |\n"
-	if page := read(t, docs, pageFile); !strings.Contains(page, rows) || strings.Count(page, "\n### first\n") != 1 {
+	if page := read(t, docs, reportFile); !strings.Contains(page, rows) || strings.Count(page, "\n## first\n") != 1 {
 		t.Errorf("the page:\n%s", page)
 	}
 	if chart := read(t, docs, "images/performance-first.svg"); !strings.Contains(chart, ">40 ms<") {
@@ -74,8 +88,9 @@ func part(name string, took time.Duration) Part {
 
 func newDocs(t *testing.T) string {
 	t.Helper()
-	docs := t.TempDir()
-	must(t, os.Mkdir(filepath.Join(docs, "images"), 0o755))
+	docs := filepath.Join(t.TempDir(), "docs")
+	must(t, os.MkdirAll(filepath.Join(docs, filepath.Dir(dataFile)), 0o755))
+	must(t, os.MkdirAll(filepath.Join(docs, "images"), 0o755))
 	must(t, os.WriteFile(filepath.Join(docs, dataFile), []byte("[]"), 0o644))
 	return docs
 }
