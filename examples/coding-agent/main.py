@@ -1,4 +1,4 @@
-"""Fixes a bug in three sandboxes at once. docs/tasks/agent-sandbox.md sets up the cluster for it."""
+"""Fixes a bug in three sandboxes at once. docs/getting-started/quickstart.md sets up the cluster for it."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +29,8 @@ def attempt(fork, command):
     return fork.commands.run(TEST, timeout=600)
 
 
-with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as sandboxes:  # its end ends the sandboxes
+# Leaving this block terminates the sandboxes.
+with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as sandboxes:
     sandbox = sandboxes.create_sandbox("assistants", user="ada", mounts=[keys, app])
     print(sandbox.commands.run('echo "working in $PWD, ${API_KEY:+with a key}"').stdout, end="")
     for pinned in (c for c in sandbox.checkpoints() if c.pinned):  # undoes the fix of an earlier run

@@ -85,7 +85,7 @@ func (p Pod) Unsupported(pol Policy) string {
 	case p.Mirror:
 		return "a static Pod's mirror cannot receive mounts: the node's agent does not own its volumes"
 	case p.Volume == nil:
-		return fmt.Sprintf("the Pod has no emptyDir volume named %q: docs/tasks/first-mount.md explains how to create a Pod with it", pol.VolumeName)
+		return fmt.Sprintf("the Pod has no emptyDir volume named %q: docs/getting-started/first-mount.md explains how to create a Pod with it", pol.VolumeName)
 	case !p.Volume.Memory:
 		return fmt.Sprintf("the volume %q is not memory-backed (emptyDir.medium: Memory): kubelet would delete the mounted files along with the Pod", pol.VolumeName)
 	case p.Volume.KeptByGVisor:

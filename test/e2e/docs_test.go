@@ -48,7 +48,7 @@ func TestDocumentedCommandsWork(t *testing.T) {
 	r.quickstartClean(t)
 	must(t, os.RemoveAll(n.Path("/srv/shared"))) // as the reclaim policy Delete does
 
-	if out := r.follow(t, "docs/tasks/first-mount.md", ""); !strings.Contains(out, "\nhello\n") {
+	if out := r.follow(t, "docs/getting-started/first-mount.md", ""); !strings.Contains(out, "\nhello\n") {
 		t.Errorf("the read-only folder does not show the file:\n%s", out)
 	}
 	r.wantQuickstartRefused(t)

@@ -62,8 +62,8 @@ func (w *world) agentSandbox(t *testing.T) {
 const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:serviceaccount:agent-sandbox-system:agent-sandbox-controller}`
 
 const (
-	agentSandboxPage = "docs/tasks/agent-sandbox.md"
 	claimsPage       = "docs/guides/sandbox-claims.md"
+	agentSandboxPage = "docs/getting-started/quickstart.md"
 )
 
 // guideUser follows claimsPage under its own name and with its own runtime class.
