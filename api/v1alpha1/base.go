@@ -25,8 +25,8 @@ func (b *SnapshotBase) ImageToPull() *ImageSource {
 	return b.Image
 }
 
-// PulledFrom returns the base with another location for its image. It returns b itself if either is no image, or if
-// their digests differ.
+// PulledFrom returns a copy of b that is pulled from image. It returns b unchanged if b is not an image, if image is
+// nil, or if their digests differ.
 func (b *SnapshotBase) PulledFrom(image *ImageSource) *SnapshotBase {
 	if b.ImageToPull() == nil || image == nil {
 		return b
@@ -44,7 +44,7 @@ func (b *SnapshotBase) PulledFrom(image *ImageSource) *SnapshotBase {
 	return &moved
 }
 
-// EffectiveBase returns status.base with the location in spec.image, unless that names another digest.
+// EffectiveBase returns status.base, relocated to spec.image if both name the same digest.
 func (s *MountSnapshot) EffectiveBase() *SnapshotBase {
 	base := s.Status.Base
 	if s.Spec.Image.digest() != base.ImageToPull().digest() {
@@ -61,7 +61,8 @@ func (s WorkspaceSpec) WithImageDigest(digest string) WorkspaceSpec {
 	return s
 }
 
-// Relocate gives a spec that the template continues the template's URL or repository, and reports whether that is a change.
+// Relocate copies the template's Git URL or image repository into s, and reports whether s changed. The caller must
+// first check [WorkspaceTemplate.Continues].
 func (t *WorkspaceTemplate) Relocate(s *WorkspaceSpec) bool {
 	switch {
 	case t.Git != nil && t.Git.URL != s.Git.URL:

@@ -56,8 +56,8 @@ type MountBindingList struct {
 	Items []MountBinding `json:"items"`
 }
 
-// OwnerLabel has the UID of the Pod or the SandboxClaim for which the CLI or a client library has created a
-// MountBinding. Each of them finds the others' objects by it. Anyone can set it, so it does not prove whose they are.
+// OwnerLabel holds the UID of the Pod or SandboxClaim for which the CLI or a client library created a MountBinding.
+// Clients use the label to find each other's bindings. Anyone can set it, so it does not prove ownership.
 const OwnerLabel = "mounts.datalayer.io/owner-uid"
 
 // OriginPrefix starts the "uid" of every grant entry that comes from a MountBinding.
@@ -67,7 +67,8 @@ const OriginPrefix = "mountbindings/"
 // limit on the name makes it fit into the 128 bytes of that field.
 func (o *MountBinding) Origin() string { return OriginPrefix + o.Name }
 
-// OriginName returns the name of the MountBinding in an entry's "uid", or "" if the entry has another writer.
+// OriginName returns the name of the MountBinding in an entry's "uid", or "" if the entry does not come from a
+// MountBinding.
 func OriginName(origin string) string {
 	if name, ok := strings.CutPrefix(origin, OriginPrefix); ok {
 		return name
@@ -125,9 +126,9 @@ type MountBindingSpec struct {
 	// +listMapKey=uid
 	// +optional
 	Attachments []Attachment `json:"attachments,omitempty"`
-	// discard lists the IDs of writable copies whose changes are deleted, from status.mounts and
-	// status.unmountedCopies. A copy that is mounted is replaced by a new one, with another ID. The IDs of copies that
-	// no longer exist, or that belong to another user, are ignored.
+	// discard lists the IDs of writable copies whose changes should be deleted. Find the IDs in status.mounts and
+	// status.unmountedCopies. A mounted copy is replaced by a fresh copy with a new ID. An ID is ignored if its copy no
+	// longer exists or belongs to another user.
 	//
 	// +kubebuilder:validation:MinItems=1
 	// +kubebuilder:validation:MaxItems=64
@@ -223,7 +224,7 @@ type Attachment struct {
 	// +kubebuilder:validation:MaxLength=1024
 	// +optional
 	Source string `json:"source,omitempty"`
-	// target is the path in the Pod, as in mounts.
+	// target is the path beneath the mount path of the Pod's gateway volume.
 	//
 	// +optional
 	Target Target `json:"target,omitempty"`
@@ -237,7 +238,7 @@ type Attachment struct {
 	// +kubebuilder:validation:MaxLength=246
 	// +optional
 	Bridge string `json:"bridge,omitempty"`
-	// role is the role used to access a bucket, as in mounts.
+	// role names a role in the chart's controller.roles, which provides temporary credentials for a bucket.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=63
@@ -256,37 +257,38 @@ const (
 //
 // +kubebuilder:validation:MinProperties=1
 type MountBindingStatus struct {
-	// conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
-	// one, the final saves of removed workspaces are stored, and the copies in spec.discard are gone. Otherwise it has
-	// the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail,
-	// and ChangesLost while a mount has changesLost, until the Workspace's spec.acceptLoss accepts that.
+	// conditions contains Ready, and may contain Saved and ChangesLost. Ready is true when every mount is mounted in
+	// every selected Pod, and all unmounts, final saves and discards are complete. Otherwise its reason is the reason
+	// of the first Pod in pods, or NoPods. Saved appears while a workspace's saves fail. ChangesLost appears while a
+	// mount reports changesLost, until the loss is listed in the Workspace's spec.acceptLoss.
 	//
 	// +listType=map
 	// +listMapKey=type
 	// +kubebuilder:validation:MaxItems=8
 	// +optional
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
-	// mounts has the state of each target, including removed ones until they are unmounted. With several Pods, it is
-	// the state in the Pod that is furthest from ready.
+	// mounts reports the state of each target. A removed target stays listed until it is unmounted. If several Pods are
+	// selected, each entry describes the Pod that is furthest from ready.
 	//
 	// +kubebuilder:validation:MaxItems=128
 	// +listType=atomic
 	// +optional
 	Mounts []MountStatus `json:"mounts,omitempty"`
-	// workspaces has the workspaces in mounts, including removed ones until their final save is stored.
+	// workspaces lists the workspaces that the binding mounts. A removed workspace stays listed until its final save is
+	// stored.
 	//
 	// +kubebuilder:validation:MaxItems=128
 	// +listType=atomic
 	// +optional
 	Workspaces []WorkspaceMountStatus `json:"workspaces,omitempty"`
-	// unmountedCopies are the writable copies of this object's user that the Pod keeps but does not mount. They take
-	// space until they are discarded. They are listed only if one Pod is selected.
+	// unmountedCopies lists the user's writable copies that were unmounted from the Pod and still hold their changes.
+	// They take space until they are discarded. They are listed only if one Pod is selected.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic
 	// +optional
 	UnmountedCopies []CopyStatus `json:"unmountedCopies,omitempty"`
-	// totalPods is the number of Pods that are selected, or still have a mount of this object.
+	// totalPods is the number of Pods that are selected, or in which a mount of this binding remains.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
@@ -304,7 +306,8 @@ type MountBindingStatus struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	Summary string `json:"summary,omitempty"`
-	// pods has the state in up to 20 Pods: first the ones with a failure, then the other ones that are not ready.
+	// pods reports the state of up to 20 Pods. Pods with a failure come first, followed by other Pods that are not
+	// ready.
 	//
 	// +kubebuilder:validation:MaxItems=20
 	// +listType=map
@@ -318,7 +321,7 @@ type MountBindingStatus struct {
 // +kubebuilder:validation:Enum=Pending;Mounted;Failed;Skipped;Unmounting
 type MountState string
 
-// The states. Only Failed needs an action; the mount is retried nonetheless.
+// The states of a mount. Only Failed needs action from the user. A failed mount is still retried.
 const (
 	MountPending    MountState = "Pending"
 	MountMounted    MountState = "Mounted"
@@ -339,13 +342,13 @@ type MountStatus struct {
 	//
 	// +required
 	State MountState `json:"state,omitempty"`
-	// reason is the cause of the state, for programs, such as PolicyDenied or TargetTaken.
+	// reason is the machine-readable cause of the state, such as PolicyDenied or TargetTaken.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=128
 	// +required
 	Reason string `json:"reason,omitempty"`
-	// message explains the state to people.
+	// message is a human-readable explanation of the state.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=1024
@@ -365,14 +368,14 @@ type MountStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// changesLost is set if the mount is a workspace that was resumed without some of its changes. It is there as soon as
-	// the state is Mounted, and concerns only this mount: the next resume does not have it.
+	// changesLost is set if the mount is a workspace that was resumed without some of its changes. The field appears as
+	// soon as the state is Mounted. Later mounts of the workspace do not report the same loss again.
 	//
 	// +optional
 	ChangesLost *Loss `json:"changesLost,omitempty"`
 }
 
-// Loss says to which checkpoint a workspace has gone back, and why.
+// Loss describes why a workspace lost changes, and which checkpoint it resumed from.
 type Loss struct {
 	// cause is takeover (from a node that had not made its final save), damage (damaged files were left out), or
 	// rollback (the store was emptied, or restored from a backup).
@@ -381,13 +384,14 @@ type Loss struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +required
 	Cause string `json:"cause,omitempty"`
-	// savedAt is the time of the checkpoint that the workspace has continued from. It is unset for the bare base.
+	// savedAt is the time of the checkpoint that the workspace resumed from. It is unset if the workspace started again
+	// from its base.
 	//
 	// +optional
 	SavedAt *metav1.Time `json:"savedAt,omitempty"`
 }
 
-// LossOf converts what an agent reports. It returns nil if nothing was lost.
+// LossOf converts a loss that a node agent reported to its API form. It returns nil if nothing was lost.
 func LossOf(reported grant.Loss) *Loss {
 	if reported.Cause == "" {
 		return nil
@@ -399,7 +403,7 @@ func LossOf(reported grant.Loss) *Loss {
 	return loss
 }
 
-// String describes a loss to people.
+// String returns a human-readable description of the loss.
 func (l Loss) String() string {
 	reported := grant.Loss{Cause: grant.LossCause(l.Cause)}
 	if l.SavedAt != nil {
@@ -422,7 +426,7 @@ type CopyStatus struct {
 	// +kubebuilder:validation:MaxLength=383
 	// +required
 	Target string `json:"target,omitempty"`
-	// base describes the copy's base to people.
+	// base is a human-readable description of the source that the copy started from.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=1024
@@ -446,7 +450,7 @@ type PodStatus struct {
 	// +kubebuilder:validation:MaxLength=253
 	// +required
 	Name string `json:"name,omitempty"`
-	// ready is true if the Pod has all mounts, and no removed one.
+	// ready is true if every mount is mounted in the Pod, and every removed mount is unmounted.
 	//
 	// +optional
 	Ready bool `json:"ready"`
@@ -456,7 +460,7 @@ type PodStatus struct {
 	// +kubebuilder:validation:MaxLength=128
 	// +optional
 	Reason string `json:"reason,omitempty"`
-	// message explains to people which mounts are missing, and why.
+	// message explains which mounts are missing, and why.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=1024

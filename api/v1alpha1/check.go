@@ -5,12 +5,12 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// CheckAnnotation on a Workspace or a MountSnapshot asks for a check of its stored data, whenever it gets a new value
-// of up to 64 bytes. The check has ended once status.check.request has that value.
+// CheckAnnotation requests an integrity check of the stored data of a Workspace or MountSnapshot. Set it to a new value
+// of up to 64 bytes. The check is complete when status.check.request equals that value.
 const CheckAnnotation = "mounts.datalayer.io/check"
 
-// Check describes the last time that all stored data of an object was read and verified. What that has found is in the
-// condition Damaged.
+// Check describes the last integrity check, which read and verified all stored data of an object. The Damaged condition
+// reports any damage that the check found.
 type Check struct {
 	// time is when the check ended.
 	//

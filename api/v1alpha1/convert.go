@@ -11,9 +11,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Grant returns the mount as a grant entry. It neither expands variables nor cleans the entry. Size is 0 if the mount
-// has none. An entry has no field for Bucket.Role and Home.OnlyWithOtherHome. For a snapshot or a workspace, use
-// [Mount.FromSnapshot] or [Mount.Resume]: this entry lacks the base, so [grant.Clean] refuses it.
+// Grant converts the mount to a grant entry, without expanding variables or validating the entry. Size is 0 if the
+// mount sets no size. Bucket.Role and Home.OnlyWithOtherHome are dropped. For a snapshot or a workspace, use
+// [Mount.FromSnapshot] or [Mount.Resume], which add the base that [grant.Clean] requires.
 func (m Mount) Grant() grant.Mount {
 	g := m.source()
 	g.Target = m.Target
@@ -36,7 +36,7 @@ func (m Mount) Grant() grant.Mount {
 	return g
 }
 
-// isCopy reports whether the mount is a writable copy: it asks for one, or has a source that is always one.
+// isCopy reports whether the mount is a writable copy, either by request or because its source implies a copy.
 func (m Mount) isCopy() bool {
 	isAlwaysCopy := m.Snapshot != nil || m.Empty != nil || m.Workspace != nil
 	return m.CopyOnWrite != nil || isAlwaysCopy
@@ -72,7 +72,7 @@ func (m Mount) source() grant.Mount {
 	return grant.Mount{}
 }
 
-// FromSnapshot is [Mount.Grant] for a mount whose source is the snapshot s, which must be ready.
+// FromSnapshot returns the grant entry for a writable copy that starts from the snapshot s, which must be ready.
 func (m Mount) FromSnapshot(s *MountSnapshot) grant.Mount {
 	if base := s.EffectiveBase(); base != nil {
 		m.Git, m.Image, m.Empty = base.Git, base.ImageToPull(), base.Empty
@@ -89,9 +89,10 @@ func (m Mount) FromSnapshot(s *MountSnapshot) grant.Mount {
 	return g
 }
 
-// MountOf is the inverse of [Mount.Grant], and omits what has its default value. The entry may have variables. An
-// entry with a Workspace or else a Snapshot, which may be just a name, has that source, and [grant.KindPlain] becomes
-// a shared folder. Fields that the kind does not have are dropped, and the API server validates the others.
+// MountOf converts a grant entry, which may contain variables, to a Mount, and omits default values. If the entry names
+// a Workspace, that workspace becomes the source; otherwise its Snapshot does, if set. Both may be plain names.
+// [grant.KindPlain] becomes a shared folder. Fields that do not apply to the kind are dropped, and validation is left
+// to the API server.
 func MountOf(g grant.Mount) Mount {
 	m := sourceOf(g)
 	m.Target, m.Owner = g.Target, g.Owner
@@ -146,8 +147,8 @@ func sourceOf(g grant.Mount) Mount {
 	return Mount{}
 }
 
-// BaseOf returns the base that an agent reports for a snapshot. secretName is the Secret with the credentials of a
-// Git repository, by the name that its user knows, or "".
+// BaseOf converts a base that a node agent reported to its API form. secretName is the user's name for the Secret with
+// the Git credentials, or "".
 func BaseOf(base grant.Base, secretName string) *SnapshotBase {
 	m := sourceOf(grant.Mount{Kind: base.Kind, Source: base.Source, Revision: base.Revision, Depth: base.Depth, Secret: secretName})
 	return &SnapshotBase{Git: m.Git, Image: m.Image, Empty: m.Empty, Summary: base.String()}

@@ -2,9 +2,9 @@ package v1alpha1
 
 import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-// MountExport authorizes one read of a MountSnapshot or a Workspace, such as a file, a diff or an export. For each, a
-// client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token to the
-// workspace controller. The object is deleted when the token is used, or after five minutes.
+// MountExport authorizes one read of a MountSnapshot or a Workspace, such as a file, a diff or an export. For each
+// read, a client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token
+// to the workspace controller. The object is deleted when the token is used, or after five minutes.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status

@@ -8,10 +8,10 @@ import (
 // TemporaryIdleTTL is the idle TTL of a temporary workspace whose spec sets none.
 const TemporaryIdleTTL = 24 * time.Hour
 
-// IsTemporary reports whether the workspace's files are purged when it is deleted. Those of a fork always are.
+// IsTemporary reports whether the workspace's files are purged when it is deleted. A fork is always temporary.
 func (s WorkspaceSpec) IsTemporary() bool { return s.Temporary || s.Fork != nil }
 
-// IdleTTL returns how long the workspace may be unused before it is deleted, or 0 for ever.
+// IdleTTL returns how long the workspace may be unused before it is deleted, or 0 if it never expires.
 func (s WorkspaceSpec) IdleTTL() time.Duration {
 	ttl := time.Duration(s.IdleTTLSeconds) * time.Second
 	if s.IsTemporary() {
@@ -22,25 +22,28 @@ func (s WorkspaceSpec) IdleTTL() time.Duration {
 
 // ForkSource is the checkpoint that a fork starts from.
 type ForkSource struct {
-	// workspace is the name of a Workspace in this namespace with the same user and policy. It may be a fork itself.
+	// workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
+	// be a fork.
 	//
 	// +required
 	Workspace ObjectName `json:"workspace,omitempty"`
-	// checkpoint is the number of a kept checkpoint. To fork the present state of a mounted workspace, request a save first.
+	// checkpoint is the number of a checkpoint in that Workspace's history. To fork the present state of a mounted
+	// workspace, request a save first.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Checkpoint int64 `json:"checkpoint,omitempty"`
-	// digest makes the fork fail unless the checkpoint has this digest.
+	// digest is optional. It must match the checkpoint's digest, or the fork fails.
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
 }
 
-// Parent is the pinned checkpoint above which a fork stores its changes. A fork of a fork shares that of its origin.
+// Parent is the pinned checkpoint on top of which a fork stores its changes. A fork of a fork shares the parent of the
+// first fork.
 type Parent struct {
-	// name is that of the Workspace which stores the checkpoint. That may have been deleted since.
+	// name is the name of the Workspace that stores the checkpoint. The Workspace may no longer exist.
 	//
 	// +required
 	Name Text `json:"name,omitempty"`
@@ -50,7 +53,8 @@ type Parent struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Checkpoint int64 `json:"checkpoint,omitempty"`
-	// diskBytes is the most that the checkpoint takes on a node, and counts against limits.nodeDisk.
+	// diskBytes is the maximum disk space that the checkpoint uses on a node. It counts against the policy's
+	// limits.nodeDisk.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -58,21 +62,21 @@ type Parent struct {
 	DiskBytes int64 `json:"diskBytes,omitempty"`
 }
 
-// Pin asks for a checkpoint to be kept.
+// Pin protects a checkpoint from being pruned.
 type Pin struct {
-	// checkpoint is the number of a kept checkpoint.
+	// checkpoint is the number of a checkpoint in the workspace's history.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Checkpoint int64 `json:"checkpoint,omitempty"`
-	// digest makes the pin fail unless the checkpoint has this digest.
+	// digest is optional. It must match the checkpoint's digest, or the pin is refused.
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
 }
 
-// PinStatus is the result of a [Pin].
+// PinStatus reports whether a checkpoint was pinned.
 type PinStatus struct {
 	Pin `json:",inline"`
 
@@ -86,8 +90,8 @@ type PinStatus struct {
 	//
 	// +optional
 	Message Text `json:"message,omitempty"`
-	// adopted is true if an earlier Workspace has pinned the checkpoint, and spec.pins has never listed it. To unpin the
-	// checkpoint, add it there, wait until this field is unset, and remove it.
+	// adopted is true if the pin was inherited from an earlier Workspace, and spec.pins has never listed it. To unpin
+	// the checkpoint, add it to spec.pins, wait until this field is unset, and then remove it from spec.pins.
 	//
 	// +optional
 	Adopted bool `json:"adopted,omitzero"`

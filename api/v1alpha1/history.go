@@ -21,14 +21,15 @@ type Digest = string
 // +kubebuilder:validation:MaxLength=200
 type Note = string
 
-// History defines which checkpoints of a workspace are kept. Each new checkpoint thins out the others. Pinned
-// checkpoints are kept in any case.
+// History defines which checkpoints of a workspace are kept. Older checkpoints are pruned whenever a new checkpoint is
+// added. Pinned checkpoints are never pruned.
 //
 // +kubebuilder:validation:MinProperties=1
 type History struct {
-	// budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
-	// Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-	// lowered below the pinned checkpoints, and removing the field keeps the budget.
+	// budget limits the storage that older checkpoints may use, and counts against the policy's limits.stored. When the
+	// history exceeds the budget, some checkpoints are deleted and counted in status.droppedCheckpoints. Defaults to
+	// four times the workspace's size. The budget cannot be lowered below the size of the pinned checkpoints. Removing
+	// the field keeps the current budget.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -42,13 +43,14 @@ type History struct {
 	// +kubebuilder:validation:Maximum=200
 	// +optional
 	KeepLast int32 `json:"keepLast,omitempty"`
-	// keepHourly is for how many of the last hours with a save one checkpoint is kept. Defaults to 24.
+	// keepHourly keeps one checkpoint per hour for this many recent hours, counting only hours with a save. Defaults to
+	// 24.
 	//
 	// +kubebuilder:validation:Minimum=0
 	// +kubebuilder:validation:Maximum=48
 	// +optional
 	KeepHourly *int32 `json:"keepHourly,omitempty"`
-	// keepDaily is for how many of the last days with a save one checkpoint is kept. Defaults to 7.
+	// keepDaily keeps one checkpoint per day for this many recent days, counting only days with a save. Defaults to 7.
 	//
 	// +kubebuilder:validation:Minimum=0
 	// +kubebuilder:validation:Maximum=30
@@ -56,10 +58,10 @@ type History struct {
 	KeepDaily *int32 `json:"keepDaily,omitempty"`
 }
 
-// BudgetBytes returns the budget, or 0 if that is unset.
+// BudgetBytes returns the budget in bytes, or 0 if no budget is set.
 func (h History) BudgetBytes() int64 { return cmp.Or(h.Budget, &resource.Quantity{}).Value() }
 
-// Or returns a copy of h in which the unset fields are those of other.
+// Or returns a copy of h whose unset fields are filled in from other.
 func (h History) Or(other History) History {
 	merged := History{
 		Budget:     cmp.Or(h.Budget, other.Budget),
@@ -72,7 +74,8 @@ func (h History) Or(other History) History {
 
 // Checkpoint describes one saved state of a workspace.
 type Checkpoint struct {
-	// number names the checkpoint. Numbers rise, with gaps, and can recur after a purge or the restore of a backup.
+	// number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
+	// purged or a backup is restored.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -86,23 +89,24 @@ type Checkpoint struct {
 	//
 	// +required
 	SavedAt metav1.Time `json:"savedAt,omitzero"`
-	// note is the spec.saveNote of the request that has made it.
+	// note is the spec.saveNote of the save request that created the checkpoint.
 	//
 	// +optional
 	Note Note `json:"note,omitempty"`
-	// addedBytes is what its save has added to the store.
+	// addedBytes is the number of bytes that the checkpoint added to the store.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	AddedBytes int64 `json:"addedBytes,omitempty"`
-	// rewoundTo is set if a rewind has made it, and is the number of the checkpoint whose content it has.
+	// rewoundTo is set if a rewind created this checkpoint. It is the number of the checkpoint whose files were
+	// restored.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	RewoundTo int64 `json:"rewoundTo,omitempty"`
-	// promotedFrom is set if a promotion has made it, and is the name of the fork whose content it has.
+	// promotedFrom is set if promoting a fork created this checkpoint. It is the name of the fork.
 	//
 	// +optional
 	PromotedFrom Text `json:"promotedFrom,omitempty"`
@@ -113,75 +117,78 @@ const EventCheckpointsDropped = "CheckpointsDropped"
 
 // DroppedCheckpoints reports the checkpoints that were dropped because they did not fit the history's budget.
 type DroppedCheckpoints struct {
-	// count is how many there have been in all.
+	// count is the total number of checkpoints that were dropped to fit the budget.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Count int64 `json:"count,omitempty"`
-	// lastDroppedAt is the time of the last such drop.
+	// lastDroppedAt is when a checkpoint was last dropped to fit the budget.
 	//
 	// +required
 	LastDroppedAt metav1.Time `json:"lastDroppedAt,omitzero"`
 }
 
-// RewindRequest asks for the content of an earlier checkpoint, or of a fork. The present state is saved first, and the
-// rewind adds a checkpoint, so another rewind undoes it.
+// RewindRequest replaces a workspace's files with the files of an earlier checkpoint or of a fork. The current state is
+// saved first, and the rewind adds a new checkpoint, so a second rewind can undo the first.
 //
 // +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
 type RewindRequest struct {
-	// request must be higher than status.rewind.request. The rewind has ended once that is at least as high.
+	// request starts a rewind when it is set higher than status.rewind.request. The rewind is finished when
+	// status.rewind.request reaches this number.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Request int64 `json:"request,omitempty"`
-	// fork makes the request a promotion: checkpoint and digest then belong to the Workspace with this name. That must be a
-	// fork of this workspace, or have the same status.parent. Its files replace this workspace's, and none are merged.
+	// fork names a Workspace to promote: its files replace this workspace's files, without merging. It must be a fork
+	// of this workspace, or share this workspace's status.parent. If fork is set, checkpoint and digest refer to the
+	// fork's history.
 	//
 	// +optional
 	Fork ObjectName `json:"fork,omitempty"`
-	// checkpoint is the number of a kept checkpoint.
+	// checkpoint is the number of the checkpoint to restore.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Checkpoint int64 `json:"checkpoint,omitempty"`
-	// digest makes the rewind fail unless the checkpoint has this digest.
+	// digest is optional. It must match the checkpoint's digest, or the rewind fails.
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
-	// cancel withdraws the request. It then ends with the reason RequestCanceled, unless it has ended already.
+	// cancel withdraws the request. If the rewind is not finished yet, it ends with the reason RequestCanceled.
 	//
 	// +optional
 	Cancel bool `json:"cancel,omitzero"`
 }
 
-// DropHistoryRequest asks for older checkpoints to be removed from the store, with all data that only they have. That
-// cannot be undone.
+// DropHistoryRequest deletes older checkpoints from the store, together with the data that no remaining checkpoint
+// uses. The deletion cannot be undone.
 //
 // +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self == oldSelf`,message="a request cannot change: raise its number"
 // +kubebuilder:validation:XValidation:rule=`!has(self.digest) || has(self.before)`,message="requires before",fieldPath=".digest"
 type DropHistoryRequest struct {
-	// request must be higher than status.dropHistory.request. The drop has ended once that is at least as high.
+	// request starts the deletion when it is set higher than status.dropHistory.request. The deletion is finished when
+	// status.dropHistory.request reaches this number.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Request int64 `json:"request,omitempty"`
-	// before is the number of the oldest checkpoint that stays. By default only the newest one stays.
+	// before is the number of the oldest checkpoint to keep. By default only the newest checkpoint is kept.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Before int64 `json:"before,omitempty"`
-	// digest makes the drop fail unless that checkpoint has this digest.
+	// digest is optional. It must match the digest of the oldest checkpoint to keep, or the request fails.
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
 }
 
-// RequestResult says how a request has ended.
+// RequestResult is the outcome of a request.
 type RequestResult struct {
 	// request is the number of the request.
 	//
@@ -204,24 +211,24 @@ type RequestResult struct {
 // Succeeded reports whether the request was carried out.
 func (r RequestResult) Succeeded() bool { return r.Reason == ReasonCompleted }
 
-// RewindResult says how a rewind has ended.
+// RewindResult is the outcome of a rewind.
 type RewindResult struct {
 	RequestResult `json:",inline"`
 
-	// checkpoint is the one that the rewind has added.
+	// checkpoint is the new checkpoint that the rewind added.
 	//
 	// +optional
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
-	// previous is the state before the rewind. A rewind to it undoes this one.
+	// previous is the checkpoint of the state before the rewind. To undo the rewind, rewind to this checkpoint.
 	//
 	// +optional
 	Previous Checkpoint `json:"previous,omitzero"`
 }
 
-// HasRewindRequest reports whether spec.rewind has a request whose end the status does not show.
+// HasRewindRequest reports whether the request in spec.rewind is still pending.
 func (w *Workspace) HasRewindRequest() bool { return w.Spec.Rewind.Request > w.Status.Rewind.Request }
 
-// HasDropHistoryRequest reports whether spec.dropHistory has a request whose end the status does not show.
+// HasDropHistoryRequest reports whether the request in spec.dropHistory is still pending.
 func (w *Workspace) HasDropHistoryRequest() bool {
 	return w.Spec.DropHistory.Request > w.Status.DropHistory.Request
 }

@@ -32,22 +32,22 @@ type Target = string
 // +kubebuilder:validation:MaxLength=253
 type ObjectName = string
 
-// NameTemplate is an ObjectName that may have variables.
+// NameTemplate is an ObjectName that may contain variables.
 //
 // +kubebuilder:validation:XValidation:rule=`self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$") && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')`,message="must be the name of an object, with lower-case letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])"
 // +kubebuilder:validation:MinLength=1
 // +kubebuilder:validation:MaxLength=253
 type NameTemplate = string
 
-// IDTemplate is the name of a bucket or a bridge, which may have variables.
+// IDTemplate is the name of a bucket or a bridge, which may contain variables.
 //
 // +kubebuilder:validation:XValidation:rule=`self.matches(r"^([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$") && !self.matches('^[.-]')`,message="must be one name without a scheme or a slash, with letters, digits, '.', '_', '-', $(user), $(namespace) and $(metadata.labels['KEY'])"
 // +kubebuilder:validation:MinLength=1
 // +kubebuilder:validation:MaxLength=246
 type IDTemplate = string
 
-// PathTemplate is a path that may have variables. Other placeholders, such as {user}, $USER, %s, <user> and :user, are
-// refused: they would be mounted literally, and so give every user the same directory.
+// PathTemplate is a path that may contain variables. Other placeholders, such as {user}, $USER, %s, <user> and :user,
+// are refused: they would be mounted literally, and so give every user the same directory.
 //
 // +kubebuilder:validation:XValidation:rule=`self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$") && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_. -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')`,message="looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those"
 // +kubebuilder:validation:XValidation:rule=`!self.matches(r'(^|/)\.\.?(/|$)')`,message="must not have a . or .. segment"
@@ -57,13 +57,14 @@ type IDTemplate = string
 // +kubebuilder:validation:MaxLength=1024
 type PathTemplate = string
 
-// Mount is one directory to mount. It has a target, and exactly one source: home, sharedFolder, nfs, git, bucket,
+// Mount is one directory to mount. It needs a target and exactly one source: home, sharedFolder, nfs, git, bucket,
 // bridge, secret, persistentVolumeClaim, image, empty, snapshot or workspace.
 //
-// The paths, URLs, references and names in a source may have variables, except those of a snapshot or a workspace:
-// $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user. In a
-// path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a PersistentVolumeClaim, a
-// bucket or a bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
+// The paths, URLs, references and names in a source may contain variables, but the name of a snapshot or a workspace
+// may not. $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user.
+// In a path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a
+// PersistentVolumeClaim, a bucket or a bridge, it becomes "oidc--3aada", and "ada@example.org" becomes
+// "ada--40example.org".
 //
 // +kubebuilder:validation:ExactlyOneOf=home;sharedFolder;nfs;git;bucket;bridge;secret;persistentVolumeClaim;image;empty;snapshot;workspace
 // +kubebuilder:validation:XValidation:rule=`!has(self.copyOnWrite) || has(self.git) || has(self.image) || has(self.sharedFolder) || has(self.empty) || has(self.snapshot)`,message="needs a source that does not change while it is mounted: git, image, sharedFolder, empty or snapshot; a Workspace has its own size",fieldPath=".copyOnWrite"
@@ -73,8 +74,8 @@ type PathTemplate = string
 // +kubebuilder:validation:XValidation:rule=`!has(self.git) || !has(self.git.branch) && !has(self.git.depth) || has(self.copyOnWrite)`,message="git.branch and git.depth require copyOnWrite",fieldPath=".git"
 // +kubebuilder:validation:XValidation:rule=`!has(self.owner) || has(self.home) || has(self.bucket) || has(self.bridge) || has(self.secret) || has(self.copyOnWrite) || has(self.empty) || has(self.snapshot) || has(self.workspace)`,message="requires home, bucket, bridge, secret or a writable copy",fieldPath=".owner"
 type Mount struct {
-	// target is the path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home: one to
-	// three names, as in models/nlp/bert.
+	// target is where the mount appears, relative to the mount path of the Pod's gateway volume (such as /mnt/datalayer
+	// or /home). It consists of one to three path segments, as in models/nlp/bert.
 	//
 	// +required
 	Target Target `json:"target,omitempty"`
@@ -103,7 +104,7 @@ type Mount struct {
 	//
 	// +optional
 	Bridge *BridgeSource `json:"bridge,omitempty"`
-	// secret has the keys of a Secret as files.
+	// secret mounts the keys of a Secret as files.
 	//
 	// +optional
 	Secret *SecretSource `json:"secret,omitempty"`
@@ -111,7 +112,7 @@ type Mount struct {
 	//
 	// +optional
 	PersistentVolumeClaim *PersistentVolumeClaimSource `json:"persistentVolumeClaim,omitempty"`
-	// image has the files of an OCI image.
+	// image mounts the files of an OCI image.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
@@ -124,7 +125,7 @@ type Mount struct {
 	//
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
-	// workspace is a writable copy whose changes a Workspace keeps beyond the Pod.
+	// workspace mounts a Workspace: a writable directory that is saved to the store, and so outlives the Pod.
 	//
 	// +optional
 	Workspace *WorkspaceSource `json:"workspace,omitempty"`
@@ -147,9 +148,9 @@ type Mount struct {
 	// +kubebuilder:validation:MaxLength=21
 	// +optional
 	Owner string `json:"owner,omitempty"`
-	// copyOnWrite gives each Pod a private, writable copy of git, image or sharedFolder; empty and snapshot imply it. The
-	// changes are on the node's disk until they are discarded or the Pod ends. If the mount is removed, they return
-	// when the same user mounts the same source at the same target.
+	// copyOnWrite gives each Pod a private, writable copy of a git, image or sharedFolder source. The sources empty and
+	// snapshot are always writable copies. The changes are on the node's disk until they are discarded or the Pod ends.
+	// If the mount is removed, the changes return when the same user mounts the same source at the same target.
 	//
 	// +optional
 	CopyOnWrite *CopyOnWrite `json:"copyOnWrite,omitempty"`
@@ -157,9 +158,9 @@ type Mount struct {
 
 // CopyOnWrite configures a writable copy.
 type CopyOnWrite struct {
-	// size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller of
-	// 4Gi and the maxSize of the first policy rule that allows the mount; for a copy of a snapshot, to its
-	// status.copySize. An existing copy can grow, but does not shrink.
+	// size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller
+	// of 4Gi and the maxSize of the first policy rule that allows the mount. A copy of a snapshot defaults to the
+	// snapshot's status.copySize. An existing copy can grow, but does not shrink.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -177,7 +178,7 @@ type HomeSource struct {
 	// +required
 	Path PathTemplate `json:"path,omitempty"`
 	// onlyWithOtherHome mounts the folder only in Pods that also get another home folder. Use it to add a user's own
-	// home folder to the sandboxes that mount a team's.
+	// home folder to the sandboxes that mount a team's home folder.
 	//
 	// +optional
 	OnlyWithOtherHome bool `json:"onlyWithOtherHome,omitzero"`
@@ -229,8 +230,8 @@ type GitSource struct {
 	// +kubebuilder:validation:MaxLength=250
 	// +required
 	Commit string `json:"commit,omitempty"`
-	// branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-	// origin/BRANCH. Without it, HEAD is detached.
+	// branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+	// commit. If branch is omitted, HEAD is detached.
 	//
 	// +kubebuilder:validation:XValidation:rule=`size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')`,message="must be the name of a branch, such as main or fix/typo"
 	// +kubebuilder:validation:MinLength=1
@@ -243,8 +244,8 @@ type GitSource struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Depth int32 `json:"depth,omitempty"`
-	// secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-	// owned by the Pod.
+	// secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+	// or be owned by the Pod.
 	//
 	// +optional
 	SecretName NameTemplate `json:"secretName,omitempty"`
@@ -262,12 +263,12 @@ type BucketSource struct {
 	//
 	// +optional
 	Prefix PathTemplate `json:"prefix,omitempty"`
-	// secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-	// owned by the Pod.
+	// secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+	// or be owned by the Pod.
 	//
 	// +optional
 	SecretName NameTemplate `json:"secretName,omitempty"`
-	// role gets temporary credentials from a role, by its name in the chart's controller.roles.
+	// role names a role in the chart's controller.roles, which provides temporary credentials for the bucket.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=63
@@ -281,20 +282,22 @@ type BridgeSource struct {
 	//
 	// +required
 	UID IDTemplate `json:"uid,omitempty"`
-	// secretName names the Secret with the bridge's token. It must have the label mounts.datalayer.io/mountable=true,
-	// or be owned by the Pod. By default the token comes from the Secret "bridge-UID".
+	// secretName names the Secret with the bridge's token. The Secret must carry the label
+	// mounts.datalayer.io/mountable=true, or be owned by the Pod. By default the token comes from the Secret
+	// "bridge-UID".
 	//
 	// +optional
 	SecretName NameTemplate `json:"secretName,omitempty"`
 }
 
-// SecretSource has the keys of a Secret as files.
+// SecretSource mounts the keys of a Secret as files.
 type SecretSource struct {
-	// name is the Secret's name. It must have the label mounts.datalayer.io/mountable=true, or be owned by the Pod.
+	// name is the Secret's name. The Secret must carry the label mounts.datalayer.io/mountable=true, or be owned by the
+	// Pod.
 	//
 	// +required
 	Name NameTemplate `json:"name,omitempty"`
-	// defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. By default they are
+	// defaultMode sets the permission bits of the files, such as 0440 in YAML or 288 in JSON. By default they are
 	// strict enough for ssh to accept a private key.
 	//
 	// +kubebuilder:validation:Minimum=1
@@ -315,7 +318,7 @@ type PersistentVolumeClaimSource struct {
 	SubPath PathTemplate `json:"subPath,omitempty"`
 }
 
-// ImageSource has the files of an OCI image.
+// ImageSource names an OCI image whose files are mounted.
 //
 // +kubebuilder:validation:XValidation:rule=`self.reference.contains('$(') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$") : !self.reference.matches('^[^@]{256}') && self.reference.matches(r'^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$')`,message="must be [registry/]repository[:tag][@sha256:digest], with a lower-case repository and without a scheme or credentials",fieldPath=".reference"
 type ImageSource struct {
@@ -330,15 +333,17 @@ type ImageSource struct {
 // EmptySource is an empty directory.
 type EmptySource struct{}
 
-// WorkspaceSource names a Workspace, and may describe it.
+// WorkspaceSource names the Workspace to mount, with an optional template to create it.
 type WorkspaceSource struct {
-	// name is the name of a Workspace in this namespace. The policy must allow a writable copy of its base and size,
-	// and must list it in workspaceNames if it is another user's. The mount waits while another Pod has it.
+	// name is the name of a Workspace in this namespace. The policy must allow a writable copy of the workspace's base
+	// and size. Another user's workspace must also be listed in the policy's workspaceNames. The mount waits while
+	// another Pod uses the workspace.
 	//
 	// +required
 	Name ObjectName `json:"name,omitempty"`
-	// template creates the Workspace if it is missing, grows it, and corrects it until its first mount. It needs the
-	// rights to create, patch and delete Workspaces. Without it, the Workspace must exist.
+	// template creates the Workspace if it is missing, and grows it if it is too small. Until the first mount, a
+	// template can also replace the base. Using a template requires permission to create, patch and delete Workspaces.
+	// Without a template, the Workspace must already exist.
 	//
 	// +optional
 	Template *WorkspaceTemplate `json:"template,omitempty"`
@@ -346,13 +351,13 @@ type WorkspaceSource struct {
 
 // SnapshotSource names the MountSnapshot that a copy or a workspace starts from.
 type SnapshotSource struct {
-	// name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
-	// allow a writable copy of the snapshot's base.
+	// name is the name of a MountSnapshot in this namespace. The copy is mounted once the snapshot is ready. The policy
+	// must allow a writable copy of the snapshot's base.
 	//
 	// +required
 	Name ObjectName `json:"name,omitempty"`
-	// secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
-	// that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
+	// secretName names a Secret with credentials for a Git base. The Secret is needed only if the snapshot's stored
+	// copy of the base is missing or damaged. Defaults to the Secret in the snapshot's status.base.
 	//
 	// +optional
 	SecretName NameTemplate `json:"secretName,omitempty"`

@@ -21,7 +21,7 @@ const (
 	VerbUse = "use"
 	// VerbDelegate, on a MountPolicy, lets a service apply it in any user's name to any Pod.
 	VerbDelegate = "delegate"
-	// VerbManage, on the resource of such objects, lets an administrator change and delete those of other authors.
+	// VerbManage, on a resource such as mountbindings, lets an administrator change and delete other authors' objects.
 	VerbManage = "manage"
 )
 
@@ -76,15 +76,15 @@ type MountPolicySpec struct {
 	//
 	// +required
 	NamespaceSelector metav1.LabelSelector `json:"namespaceSelector"`
-	// allow has the rules. A mount is allowed if a single rule allows its source and all its options.
+	// allow lists the rules. A mount is allowed if a single rule allows its source and all its options.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic
 	// +optional
 	Allow []Rule `json:"allow,omitempty"`
-	// limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
-	// is unmounted or deleted. They apply to every object with an author or a user. They default to
-	// 100 objects, 160Gi of nodeDisk, 8 holders and 1Ti stored.
+	// limits caps the resources of each user in a namespace. A request that would exceed a limit is refused; nothing is
+	// unmounted or deleted. The limits apply to every object that sets an author or a user. The defaults are 100
+	// objects, 160Gi of nodeDisk, 8 holders and 1Ti stored.
 	//
 	// +optional
 	Limits *Totals `json:"limits,omitempty"`
@@ -109,8 +109,8 @@ type NamePattern = string
 // persistentVolumeClaim, image or empty. A snapshot or a workspace needs a rule for its base.
 //
 // Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
-// number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
-// empty one matches nothing. A segment has at most one variable or "*".
+// number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; a
+// variable with an empty value matches nothing. A segment may contain at most one variable or "*".
 //
 // +kubebuilder:validation:ExactlyOneOf=home;sharedFolder;nfs;git;bucket;bridge;secret;persistentVolumeClaim;image;empty
 // +kubebuilder:validation:XValidation:rule=`!has(self.copyOnWrite) || has(self.git) || has(self.image) || has(self.sharedFolder) || has(self.empty)`,message="requires git, image, sharedFolder or empty",fieldPath=".copyOnWrite"
@@ -168,8 +168,8 @@ type Rule struct {
 	//
 	// +optional
 	AllowExec *bool `json:"allowExec,omitempty"`
-	// owners are the "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and
-	// its files belong to the Pod's user.
+	// owners lists the "uid:gid" values that a mount may set as its owner, or "*" for any. By default a mount may not
+	// set an owner, and its files belong to the Pod's user.
 	//
 	// +kubebuilder:validation:MaxItems=16
 	// +kubebuilder:validation:items:MaxLength=21
@@ -177,7 +177,8 @@ type Rule struct {
 	// +listType=atomic
 	// +optional
 	Owners []string `json:"owners,omitempty"`
-	// copyOnWrite limits the writable copies of git, image, sharedFolder and empty. By default they may have 4Gi.
+	// copyOnWrite limits the writable copies of git, image, sharedFolder and empty. By default each copy is limited to
+	// 4Gi.
 	//
 	// +optional
 	CopyOnWrite *CopyOnWriteRule `json:"copyOnWrite,omitempty"`
@@ -193,8 +194,8 @@ type CopyOnWriteRule struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	MaxSize *resource.Quantity `json:"maxSize,omitempty"`
-	// maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that sets
-	// no budget gets at most this one.
+	// maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that
+	// sets no budget is also limited to this value.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -202,7 +203,8 @@ type CopyOnWriteRule struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	MaxHistoryBudget *resource.Quantity `json:"maxHistoryBudget,omitempty"`
-	// snapshotNames are the MountSnapshots that a copy may start from, besides those of its own user.
+	// snapshotNames lists other users' MountSnapshots that a copy may start from. A user's own snapshots need not be
+	// listed.
 	//
 	// +kubebuilder:validation:MaxItems=16
 	// +listType=atomic
@@ -257,7 +259,8 @@ type BucketRule struct {
 	//
 	// +required
 	Name NamePattern `json:"name,omitempty"`
-	// prefix is a pattern, such as "$(namespace)/**", or "**" for any. Without it, the mount must have no prefix.
+	// prefix is a pattern, such as "$(namespace)/**", or "**" for any. If it is omitted, the mount must not set a
+	// prefix.
 	//
 	// +optional
 	Prefix Pattern `json:"prefix,omitempty"`
@@ -304,7 +307,7 @@ type PersistentVolumeClaimRule struct {
 	//
 	// +required
 	ClaimName NamePattern `json:"claimName,omitempty"`
-	// subPath is a pattern, such as "**" for any. Without it, the mount must have no subPath.
+	// subPath is a pattern, such as "**" for any. If it is omitted, the mount must not set a subPath.
 	//
 	// +optional
 	SubPath Pattern `json:"subPath,omitempty"`
@@ -324,8 +327,8 @@ type ImageRule struct {
 //
 // +kubebuilder:validation:MinProperties=1
 type MountPolicyStatus struct {
-	// conditions has the Ready condition. It is false if a part of the policy can never match, such as an invalid
-	// selector or a label that is not listed in the chart's controller.labels.
+	// conditions contains the Ready condition, which is false if a part of the policy can never match, such as an
+	// invalid selector or a label that is not listed in the chart's controller.labels.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -352,7 +355,7 @@ type MountPolicyStatus struct {
 	Users int32 `json:"users"`
 }
 
-// Access states under which policy, and for whom, a MountBinding, a MountSnapshot or a Workspace acts.
+// Access names the policy and the user under which an object is authorized.
 //
 // +kubebuilder:validation:XValidation:rule=`!has(self.author) || !has(self.user) || self.user == self.author.name`,message="user must be the author's name: remove it"
 // +kubebuilder:validation:XValidation:rule=`has(self.author) == has(oldSelf.author) && (!has(self.author) || self.author.name == oldSelf.author.name)`,message="the author cannot be added, removed or replaced: create another object"
@@ -371,8 +374,9 @@ type Access struct {
 	// +kubebuilder:validation:MaxLength=255
 	// +optional
 	User string `json:"user,omitempty"`
-	// author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
-	// "delegate". If it is set, only the author or an administrator may change or delete the object.
+	// author identifies the user who creates the object, as `kubectl auth whoami` shows them. It is required unless the
+	// requester is granted the verb "delegate" on the policy. If author is set, only that user or an administrator may
+	// change or delete the object.
 	//
 	// +optional
 	Author *Author `json:"author,omitempty"`
@@ -386,7 +390,7 @@ type Author struct {
 	// +kubebuilder:validation:MaxLength=255
 	// +required
 	Name string `json:"name,omitempty"`
-	// groups are the user's groups. It is enough to list those through which the user has the required rights.
+	// groups are the user's groups. It is enough to list the groups that grant the required permissions.
 	//
 	// +kubebuilder:validation:MaxItems=256
 	// +kubebuilder:validation:items:MaxLength=512
@@ -406,8 +410,8 @@ func (a Access) UserName() string {
 	return a.User
 }
 
-// UserID returns the value of grant.Mount.User, to which writable copies belong. An author and a service that acts
-// for the same name get different IDs, because nothing proves that they mean the same person.
+// UserID returns the ID that marks the user's writable copies, for [grant.Mount.User]. An author and a service that
+// acts for the same name get different IDs, because nothing proves that they mean the same person.
 func (a Access) UserID() string {
 	digest := sha256.Sum256(fmt.Append(nil, a.Author != nil, " ", a.UserName()))
 	return fmt.Sprintf("%x", digest[:16])

@@ -6,7 +6,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// The types of conditions. Every resource has the first, and a Workspace also the others.
+// The condition types. Ready is common to all resources that report conditions, and a Workspace can report all five.
 const (
 	ConditionReady       = "Ready"
 	ConditionSaved       = "Saved"
@@ -218,7 +218,7 @@ func ReasonOf(code grant.Code) string {
 	return ReasonMountFailed
 }
 
-// Explain returns the description of a reason. One that is unknown is a failure without a description.
+// Explain returns the description of a reason. An unknown reason is treated as a failure without a description.
 func Explain(reason string) ReasonInfo {
 	if i := slices.IndexFunc(reasons, func(r ReasonInfo) bool { return r.Reason == reason }); i >= 0 {
 		return reasons[i]

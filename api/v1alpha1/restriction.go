@@ -6,9 +6,9 @@ import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 const MaxRestrictedUsers = 4000
 
 // MountRestriction lists the users who have reached a limit on objects in a namespace, so that admission can refuse
-// their new ones. It has the name of that namespace, and exists only while a limit is reached there. Only the
-// controller writes it. It is cluster-scoped, so that the owner of the namespace can neither change it nor keep it
-// from being created.
+// further objects from them. It is named after that namespace, and exists only while a limit is reached there. Only the
+// controller writes it. It is cluster-scoped, so that the owner of the namespace can neither change it nor keep it from
+// being created.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:resource:scope=Cluster
@@ -21,18 +21,19 @@ type MountRestriction struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// allAuthors is the message with which every new object with an author, and every new Secret of a bridge, is
-	// refused. If it is unset, only those of the listed users are refused.
+	// allAuthors makes admission refuse every new object with an author and every new bridge Secret. Its value
+	// is the refusal message. If it is unset, only the listed users are refused.
 	//
 	// +optional
 	AllAuthors Text `json:"allAuthors,omitempty"`
-	// users have reached one of the objectLimits, or the limit on the Secrets of bridges.
+	// users lists the users who reached one of the objectLimits, or the limit on bridge Secrets.
 	//
 	// +kubebuilder:validation:MaxItems=4000
 	// +listType=atomic
 	// +optional
 	Users []RestrictedUser `json:"users,omitempty"`
-	// objectLimits has the limits.objects of each policy that selects the namespace, followed by the default for authors.
+	// objectLimits lists the limits.objects of each policy that selects the namespace, followed by the default for
+	// authors.
 	//
 	// +kubebuilder:validation:MaxItems=10000
 	// +listType=atomic
@@ -74,7 +75,7 @@ type ObjectLimit struct {
 	// +kubebuilder:validation:MaxLength=253
 	// +required
 	Policy string `json:"policy,omitempty"`
-	// objects is how many objects a user may have under that policy.
+	// objects is how many objects a user may own under that policy.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647

@@ -7,29 +7,29 @@ import (
 )
 
 const (
-	// PurgeAnnotation asks for data to be purged, if its value is the UID of the object that has it. On a Workspace or a
-	// MountSnapshot it takes effect with the deletion, and on a RetainedData at once. An object that is restored from a
-	// backup has another UID, and so never repeats the request.
+	// PurgeAnnotation requests the permanent deletion of stored data. Its value must be the UID of the annotated
+	// object. On a Workspace or a MountSnapshot, the purge happens when the object is deleted. On a RetainedData, it
+	// happens immediately. An object that is restored from a backup gets a new UID, and so never repeats the request.
 	PurgeAnnotation = "mounts.datalayer.io/purge"
 	// PurgeFinalizer keeps a Workspace or a MountSnapshot with PurgeAnnotation until its data is purged. Without it, a
 	// workspace controller that is down during the deletion would miss the request, and retain the data. Every temporary
 	// Workspace gets it too.
 	PurgeFinalizer = "mounts.datalayer.io/purge"
-	// StoreIDAnnotation has the status.storeID of a MountSnapshot, so that an object that is restored without its status
-	// adopts the same content. On a Workspace it only shows that there was data, so that a restored one does not start
-	// empty. The workspace controller sets it.
+	// StoreIDAnnotation repeats status.storeID, for objects that are restored from a backup without their status. A
+	// restored MountSnapshot uses it to adopt the same content. On a Workspace it only records that data existed, so
+	// that the restored Workspace does not start empty. The workspace controller sets the annotation.
 	StoreIDAnnotation = "mounts.datalayer.io/store-id"
 	// AdoptIntoAnnotation is an administrator's permission to adopt data of an earlier namespace or of another cluster.
-	// It counts only on a RetainedData in the release's namespace. Its value is the UID of the namespace that has the
-	// name in data.namespace now.
+	// It takes effect only on a RetainedData in the release's namespace. Its value is the current UID of the namespace
+	// named in data.namespace.
 	AdoptIntoAnnotation = "mounts.datalayer.io/adopt-into"
 	// StoppedClusterAnnotation is an administrator's statement that another cluster will never use this store again. Its
 	// value is data.cluster. Without it, AdoptIntoAnnotation has no effect on that cluster's data.
 	StoppedClusterAnnotation = "mounts.datalayer.io/stopped-cluster"
 
-	// NamespaceLabel has the data.namespace of a RetainedData.
+	// NamespaceLabel holds the data.namespace of a RetainedData.
 	NamespaceLabel = "mounts.datalayer.io/namespace"
-	// NamespaceUIDLabel has the data.namespaceUID of a RetainedData.
+	// NamespaceUIDLabel holds the data.namespaceUID of a RetainedData.
 	NamespaceUIDLabel = "mounts.datalayer.io/namespace-uid"
 	// veleroExcludeLabel keeps an object out of Velero's backups.
 	veleroExcludeLabel = "velero.io/exclude-from-backup"
@@ -40,14 +40,15 @@ const (
 	EventExpired = "Expired"
 )
 
-// PurgeRequested reports whether an object's PurgeAnnotation has its own UID.
+// PurgeRequested reports whether an object's PurgeAnnotation equals the object's UID.
 func PurgeRequested(o metav1.Object) bool {
 	return o.GetUID() != "" && o.GetAnnotations()[PurgeAnnotation] == string(o.GetUID())
 }
 
-// RetainedData shows the files of a Workspace or a MountSnapshot that no longer exists. The workspace controller creates
-// it from the store, so deleting it purges nothing. To purge the files, set the annotation mounts.datalayer.io/purge to
-// its UID. Data of an earlier namespace or of another cluster appears only in the release's namespace.
+// RetainedData represents the stored files of a Workspace or a MountSnapshot that no longer exists. The workspace
+// controller derives this object from the store, so deleting the object purges nothing. To purge the files, set the
+// annotation mounts.datalayer.io/purge to the object's UID. Data of an earlier namespace or of another cluster appears
+// only in the release's namespace.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:resource:path=retaineddata,singular=retaineddata,shortName=retained
@@ -70,13 +71,14 @@ type RetainedData struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// data describes what the store has.
+	// data describes the stored files and the object that owned them.
 	//
 	// +required
 	Data RetainedDirectory `json:"data,omitzero"`
 }
 
-// NewRetainedData returns the object that shows a directory in a namespace: its own, or the release's.
+// NewRetainedData returns the object that represents a store directory. namespace is either the data's own namespace or
+// the release's namespace.
 func NewRetainedData(namespace string, data RetainedDirectory) *RetainedData {
 	labels := map[string]string{
 		NamespaceLabel:    data.Namespace,
@@ -93,7 +95,7 @@ func NewRetainedData(namespace string, data RetainedDirectory) *RetainedData {
 // AdoptInto returns the UID of the namespace that an administrator allows to adopt the data, or "".
 func (r *RetainedData) AdoptInto() types.UID { return types.UID(r.Annotations[AdoptIntoAnnotation]) }
 
-// IsInOwnNamespace reports whether the data belongs to the namespace that shows it, whose objects can adopt it.
+// IsInOwnNamespace reports whether r is in the namespace that owns the data, so that objects there can adopt the data.
 func (r *RetainedData) IsInOwnNamespace() bool {
 	return r.Namespace == r.Data.Namespace && r.Data.IsAdoptable()
 }
@@ -113,13 +115,13 @@ type RetainedDataList struct {
 // +kubebuilder:validation:Enum=Workspace;MountSnapshot
 type RetainedKind string
 
-// The kinds of objects that have data in the store.
+// The kinds of objects that own data in the store.
 const (
 	RetainedWorkspace RetainedKind = "Workspace"
 	RetainedSnapshot  RetainedKind = "MountSnapshot"
 )
 
-// RetainedReason is why data has no object.
+// RetainedReason explains why no object owns the data.
 //
 // +kubebuilder:validation:Enum=Deleted;ObjectMissing;NamespaceGone;OtherNamespace;OtherCluster;Unreadable
 type RetainedReason string
@@ -134,17 +136,17 @@ const (
 	RetainedUnreadable     RetainedReason = "Unreadable"
 )
 
-// RetainedDirectory describes a directory of the store that no object has.
+// RetainedDirectory describes a directory of the store that no object owns.
 type RetainedDirectory struct {
-	// kind is the kind of the object that had the data.
+	// kind is the kind of the object that owned the data.
 	//
 	// +required
 	Kind RetainedKind `json:"kind,omitempty"`
-	// namespace is the namespace of that object.
+	// namespace is the namespace of the object that owned the data.
 	//
 	// +required
 	Namespace Text `json:"namespace,omitempty"`
-	// namespaceUID is the UID that the namespace had.
+	// namespaceUID is the UID of the namespace that owned the data.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1
@@ -158,11 +160,11 @@ type RetainedDirectory struct {
 	// +kubebuilder:validation:MaxLength=63
 	// +optional
 	Cluster types.UID `json:"cluster,omitempty"`
-	// name is the name of that object.
+	// name is the name of the object that owned the data.
 	//
 	// +required
 	Name Text `json:"name,omitempty"`
-	// storeID is the status.storeID of that object.
+	// storeID is the status.storeID of the object that owned the data.
 	//
 	// +required
 	StoreID StoreID `json:"storeID,omitempty"`
@@ -170,36 +172,38 @@ type RetainedDirectory struct {
 	//
 	// +required
 	Owner RetainedOwner `json:"owner,omitzero"`
-	// base describes what the changes apply to.
+	// base describes the source that the workspace or snapshot started from.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=4096
 	// +optional
 	Base string `json:"base,omitempty"`
-	// workspace has the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot, and for
-	// a deleted temporary workspace that only its forks keep.
+	// workspace describes the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot,
+	// and for a deleted temporary workspace that is retained only for its forks.
 	//
 	// +optional
 	Workspace *RetainedWorkspaceSpec `json:"workspace,omitempty"`
-	// forks are the names of the forks that need the data. Its purge waits for them.
+	// forks lists the forks that depend on the data. The data is not purged while they exist.
 	//
 	// +kubebuilder:validation:MaxItems=256
 	// +listType=atomic
 	// +optional
 	Forks []Text `json:"forks,omitempty"`
-	// bytes is what counts against the owner's limits.stored.
+	// bytes is the size that counts against the owner's limits.stored.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
-	// reason is Deleted, or ObjectMissing if the controller has seen no deletion. In the release's namespace, it is
-	// NamespaceGone, OtherNamespace if a later namespace has the same name, OtherCluster, or Unreadable if its newest
-	// record is damaged. The other fields may then be outdated or "unknown".
+	// reason explains why the data is retained. Deleted means that its object was deleted. ObjectMissing means that the
+	// object is gone, but the controller saw no deletion. The other reasons appear only in the release's namespace:
+	// NamespaceGone, OtherNamespace (the namespace was recreated), OtherCluster, and Unreadable (the newest metadata in
+	// the store is damaged). With Unreadable, the other fields may be outdated or "unknown".
 	//
 	// +required
 	Reason RetainedReason `json:"reason,omitempty"`
-	// deletedAt is when the retention began: at the deletion, or again for an object that is to adopt the data.
+	// deletedAt is the start of the retention period, normally the time of the deletion. The period restarts when a new
+	// object is about to adopt the data.
 	//
 	// +optional
 	DeletedAt *metav1.Time `json:"deletedAt,omitempty"`
@@ -209,7 +213,7 @@ type RetainedDirectory struct {
 	PurgeAt *metav1.Time `json:"purgeAt,omitempty"`
 }
 
-// IsAdoptable reports whether the namespace that has the name in Namespace now may adopt the data.
+// IsAdoptable reports whether objects in the namespace that is currently named d.Namespace may adopt the data.
 func (d RetainedDirectory) IsAdoptable() bool {
 	return d.Reason == RetainedDeleted || d.Reason == RetainedObjectMissing
 }
@@ -221,9 +225,10 @@ func (d RetainedDirectory) IsAdoptable() bool {
 // +kubebuilder:validation:MaxLength=64
 type StoreID = string
 
-// RetainedOwner is an author, a service's user, or else a service's policy.
+// RetainedOwner identifies who owns retained data: the object's author, or the user that a service acted for. If the
+// service named no user, the policy identifies the owner.
 type RetainedOwner struct {
-	// user is the user's name. It is unset for a service that has named none.
+	// user is the user's name. It is unset if a service created the object without naming a user.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=255
@@ -233,7 +238,7 @@ type RetainedOwner struct {
 	//
 	// +optional
 	Author bool `json:"author"`
-	// policy is the MountPolicy of the object that had the data.
+	// policy is the MountPolicy of the object that owned the data.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
@@ -254,7 +259,7 @@ func (o RetainedOwner) Access() Access {
 	return Access{Policy: o.Policy, User: o.User}
 }
 
-// Is reports whether an object with this access has the same owner. The policy counts only without a user.
+// Is reports whether an object with this access belongs to o. The policy is compared only if o names no user.
 func (o RetainedOwner) Is(a Access) bool {
 	other := OwnerOf(a)
 	if o.User == "" {
@@ -263,17 +268,17 @@ func (o RetainedOwner) Is(a Access) bool {
 	return o.User == other.User && o.Author == other.Author
 }
 
-// RetainedWorkspaceSpec has the fields of a deleted Workspace's spec that describe its content.
+// RetainedWorkspaceSpec holds the fields of a deleted Workspace's spec that describe its content.
 type RetainedWorkspaceSpec struct {
-	// git is as in the Workspace.
+	// git is the Git commit that the Workspace started from.
 	//
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
-	// revision is as in the Workspace.
+	// revision is the branch or tag that git.commit was resolved from.
 	//
 	// +optional
 	Revision Revision `json:"revision,omitempty"`
-	// image is as in the Workspace.
+	// image is the OCI image that the Workspace started from.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
@@ -281,11 +286,11 @@ type RetainedWorkspaceSpec struct {
 	//
 	// +optional
 	ImageDigest Text `json:"imageDigest,omitempty"`
-	// snapshot is as in the Workspace. The MountSnapshot need not exist any more.
+	// snapshot is the MountSnapshot that the Workspace started from. The MountSnapshot need not exist any more.
 	//
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
-	// fork is as in the Workspace.
+	// fork is the checkpoint that the Workspace was forked from.
 	//
 	// +optional
 	Fork *ForkSource `json:"fork,omitempty"`
@@ -301,13 +306,13 @@ type RetainedWorkspaceSpec struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// history is as in the Workspace.
+	// history defines which checkpoints the Workspace kept.
 	//
 	// +optional
 	History History `json:"history,omitzero"`
 }
 
-// Spec returns the spec of a Workspace with this access that has the same base, size and history.
+// Spec returns a Workspace spec with the given access, and with the base, size and history of the retained data.
 func (r *RetainedWorkspaceSpec) Spec(access Access) WorkspaceSpec {
 	spec := WorkspaceSpec{
 		Access: access, Git: r.Git, Revision: r.Revision, Image: r.Image, Snapshot: r.Snapshot, Fork: r.Fork,

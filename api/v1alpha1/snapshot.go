@@ -9,8 +9,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// MountSnapshot is a checkpoint of a Workspace, copied out under its own name to share it or to outlive the workspace.
-// Copies and workspaces of the namespace can start from it. Deleting it does not affect those, and retains its content.
+// MountSnapshot is a named copy of one checkpoint of a Workspace. Use it to share that state, or to keep the state
+// after the workspace is deleted. Writable copies and workspaces in the same namespace can start from a snapshot, and
+// are not affected by its deletion. The content of a deleted snapshot is retained.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -60,8 +61,8 @@ func (s *MountSnapshot) ReadyCondition() metav1.Condition {
 	return metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
 }
 
-// HasRestoredStatus reports whether the status was written for another object, or names another object's directory. It
-// then says nothing about this one.
+// HasRestoredStatus reports whether the status was written for another object, or names another object's directory.
+// Such a status must be ignored.
 func (s *MountSnapshot) HasRestoredStatus() bool {
 	namesOtherUID := s.Status.ObjectUID != "" && s.Status.ObjectUID != s.UID
 	return namesOtherUID || isForeignStoreID(s.Status.StoreID, RetainedSnapshot, s.Name, s.Spec.Access)
@@ -98,13 +99,14 @@ type MountSnapshotList struct {
 type MountSnapshotSpec struct {
 	Access `json:",inline"`
 
-	// workspace names a Workspace, mounted or not. To include the latest changes of a mounted one, request a save first.
+	// workspace names a Workspace, mounted or not. To include the latest changes of a mounted workspace, request a save
+	// first.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
 	// +required
 	Workspace *WorkspaceRef `json:"workspace,omitempty"`
-	// image is the digest of status.base.image under another repository, as when the registry has moved. New copies and
-	// workspaces pull it from there.
+	// image is a new location for the base image, for example after a registry move. It must name the same digest as
+	// status.base.image. New copies and workspaces pull the image from this location.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
@@ -116,7 +118,8 @@ type MountSnapshotSpec struct {
 	TTLSeconds int32 `json:"ttlSeconds,omitempty"`
 }
 
-// WorkspaceRef selects a checkpoint of a Workspace. The default is the newest, after a final save that is under way.
+// WorkspaceRef selects a checkpoint of a Workspace. The default is the newest checkpoint. If a final save is in
+// progress, the snapshot waits for that save.
 //
 // +kubebuilder:validation:AtMostOneOf=recovered;checkpoint
 // +kubebuilder:validation:XValidation:rule=`!has(self.digest) || has(self.checkpoint)`,message="requires checkpoint",fieldPath=".digest"
@@ -125,17 +128,18 @@ type WorkspaceRef struct {
 	//
 	// +required
 	Name ObjectName `json:"name,omitempty"`
-	// recovered selects the changes of a writer in the Workspace's status.recovered.
+	// recovered selects changes that were recovered after a takeover. Set it to a writer ID from the Workspace's
+	// status.recovered.
 	//
 	// +optional
 	Recovered WriterID `json:"recovered,omitempty"`
-	// checkpoint is the number of a kept checkpoint.
+	// checkpoint is the number of a checkpoint in the workspace's history.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Checkpoint int64 `json:"checkpoint,omitempty"`
-	// digest makes the snapshot fail unless the checkpoint has this digest.
+	// digest is optional. It must match the checkpoint's digest, or the snapshot fails.
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
@@ -145,9 +149,9 @@ type WorkspaceRef struct {
 //
 // +kubebuilder:validation:MinProperties=1
 type MountSnapshotStatus struct {
-	// conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
-	// WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final. It also has
-	// Damaged while some stored data cannot be read.
+	// conditions contains the Ready condition, which is true once the snapshot is stored. Until then its reason is
+	// WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final. The
+	// Damaged condition appears while some stored data cannot be read.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -158,15 +162,15 @@ type MountSnapshotStatus struct {
 	//
 	// +optional
 	StoreID StoreID `json:"storeID,omitempty"`
-	// objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
-	// as from a backup, is ignored.
+	// objectUID is the UID of the object for which this status was written. A status with another object's UID, such as
+	// a status restored from a backup, is ignored.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	ObjectUID types.UID `json:"objectUID,omitempty"`
-	// adopted is true if the data is that of an earlier object.
+	// adopted is true if the snapshot took over the retained data of an earlier MountSnapshot.
 	//
 	// +optional
 	Adopted bool `json:"adopted,omitzero"`
@@ -182,7 +186,7 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	CopySize *resource.Quantity `json:"copySize,omitempty"`
-	// base is what the changes apply to, and so the base of its copies.
+	// base is the source that the snapshot's changes apply to. Copies of the snapshot use the same base.
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
@@ -194,7 +198,8 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// totalBytes is the same size in bytes. While the snapshot is in progress, it is unset or an estimate.
+	// totalBytes is the snapshot's size in the store, in bytes. While the snapshot is in progress, it is unset or an
+	// estimate.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -206,7 +211,8 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
-	// diskBytes is the most that the snapshot's changes take on a node. Each copy counts that against limits.nodeDisk.
+	// diskBytes is the maximum disk space that the snapshot's changes use on a node. It counts against the policy's
+	// limits.nodeDisk once for each copy.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -224,20 +230,22 @@ type MountSnapshotStatus struct {
 //
 // +kubebuilder:validation:ExactlyOneOf=git;image;empty
 type SnapshotBase struct {
-	// git is a commit. It has no branch, because the snapshot has the copy's branches. Once a node has mounted it, its url
-	// is the one that has served the commit.
+	// git is the base commit. It names no branch, because branches are saved with the changes. After a node mounts the
+	// base, url is the URL that the commit was fetched from.
 	//
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
-	// stored is true if the store has the files of git. A mount then needs neither the Git server nor a Secret.
+	// stored is true if the store contains the files of the Git base. A mount then needs neither the Git server nor a
+	// Secret.
 	//
 	// +optional
 	Stored bool `json:"stored,omitzero"`
-	// image is an image. Once a node has mounted it, its repository is the one that has served the digest.
+	// image is the base image. After a node mounts the base, the reference names the repository that the image was
+	// pulled from.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
-	// movedTo is the reference that the next mount pulls, if that is not the one in image.
+	// movedTo is the reference that the next mount pulls, if it differs from image.
 	//
 	// +optional
 	MovedTo Text `json:"movedTo,omitempty"`
@@ -253,5 +261,5 @@ type SnapshotBase struct {
 	Summary string `json:"summary,omitempty"`
 }
 
-// IsStored reports whether a mount of b, which may be nil, needs no Git server although its base is a commit.
+// IsStored reports whether b is a Git base that can be mounted from the store, without the Git server. b may be nil.
 func (b *SnapshotBase) IsStored() bool { return b != nil && b.Git != nil && b.Stored }

@@ -9,8 +9,8 @@ import (
 // storeIDMark precedes the digest at the end of a store ID. The rest of an ID is hexadecimal, and so never contains it.
 const storeIDMark = "-u"
 
-// StoreIDSuffix ends the ID of every directory of the objects with this kind, name and user. None of those can change,
-// so a component without access to the store can see that a forged status names another object's data.
+// StoreIDSuffix returns the suffix of every store ID of the objects with this kind, name and user. All three are
+// immutable, so a component without access to the store can see that a forged status names another object's data.
 func StoreIDSuffix(kind RetainedKind, name string, a Access) string {
 	digest := sha256.Sum256(fmt.Appendf(nil, "%s %s %s", kind, name, a.UserID()))
 	return fmt.Sprintf("%s%x", storeIDMark, digest[:10])

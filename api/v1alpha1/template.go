@@ -12,41 +12,44 @@ import (
 // continues a workspace without a request to the Git server, but cannot create one.
 const UnresolvedCommit = "0000000000000000000000000000000000000000"
 
-// WorkspaceTemplate describes the Workspace that a mount needs. The controller applies each version of it once:
+// WorkspaceTemplate describes the Workspace that a mount needs. The controller applies each version of the template
+// once.
 //
-// A missing Workspace is created if the template has a base (git, image, snapshot, fork or empty) or a size. It gets
-// the policy, the user and the author of the MountBinding, and outlives it. If the template continues retained data with
-// that name and owner, the Workspace gets the base of that data, and so adopts it.
+// A missing Workspace is created if the template sets a base (git, image, snapshot, fork or empty), a size or
+// temporary. The Workspace inherits the policy, user and author of the MountBinding, and outlives the binding. If
+// retained data with the same name and owner matches the template, the new Workspace adopts that data and its base.
 //
-// An existing one is continued if it has the template's base, or the template has none. It gets a larger size, the
-// saveIntervalSeconds, the idleTTLSeconds, the history and the base's secretName. The same commit or digest is the same
-// base under any URL or repository, and the Workspace gets the template's.
+// An existing Workspace is reused if its base matches the template, or if the template sets no base. The template can
+// increase the size, and updates saveIntervalSeconds, idleTTLSeconds, history and the base's secretName. The same
+// commit or image digest matches under any URL or repository, and the Workspace switches to the template's location.
 //
-// One with another base is replaced if no node has ever opened it. Otherwise the reason is WorkspaceConflict.
+// A Workspace with a different base is replaced if no node has ever opened it. Otherwise the mount fails with the
+// reason WorkspaceConflict.
 //
 // +kubebuilder:validation:AtMostOneOf=git;image;snapshot;fork;empty
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
 // +kubebuilder:validation:XValidation:rule=`!has(self.revision) || has(self.git)`,message="requires git",fieldPath=".revision"
 type WorkspaceTemplate struct {
-	// git is a commit of a Git repository. If branch or depth is omitted, an existing workspace may have any.
+	// git is the Git commit to start from. If branch or depth is omitted, it is not compared with an existing
+	// workspace.
 	//
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
-	// revision is the branch or tag that git.commit was resolved from. A workspace that started from that name is
-	// continued although the name has moved, and HEAD continues any workspace of the repository. In both cases,
-	// git.commit may be 40 zeros.
+	// revision is the branch or tag that git.commit was resolved from. An existing workspace that started from the same
+	// revision is reused, even if the revision now points to another commit. HEAD matches any workspace of the
+	// repository. In both cases, git.commit may be 40 zeros.
 	//
 	// +optional
 	Revision Revision `json:"revision,omitempty"`
-	// image is an OCI image.
+	// image is the OCI image to start from.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
-	// snapshot is a MountSnapshot.
+	// snapshot is the MountSnapshot to start from.
 	//
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
-	// fork is a checkpoint of another Workspace.
+	// fork is the checkpoint of another Workspace to start from.
 	//
 	// +optional
 	Fork *ForkSource `json:"fork,omitempty"`
@@ -55,11 +58,12 @@ type WorkspaceTemplate struct {
 	// +optional
 	Empty *EmptySource `json:"empty,omitempty"`
 
-	// temporary is as in a Workspace. A template that can create a workspace continues only one that is equally temporary.
+	// temporary purges the workspace's files when the workspace is deleted, and makes idleTTLSeconds default to one
+	// day. If the template can create a workspace, an existing workspace is reused only if it agrees with this field.
 	//
 	// +optional
 	Temporary bool `json:"temporary,omitzero"`
-	// size is the smallest size that the workspace must have, from 16Mi to 4Ti.
+	// size is the minimum size of the workspace, from 16Mi to 4Ti. A smaller workspace is grown.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -67,23 +71,26 @@ type WorkspaceTemplate struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// saveIntervalSeconds is as in a Workspace.
+	// saveIntervalSeconds is the time between automatic saves while the workspace is mounted. A new workspace defaults
+	// to 300.
 	//
 	// +kubebuilder:validation:Minimum=5
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	SaveIntervalSeconds int32 `json:"saveIntervalSeconds,omitempty"`
-	// history is as in a Workspace, which keeps the fields that are omitted here.
+	// history defines which checkpoints are kept. Omitted fields keep their current values in an existing workspace.
 	//
 	// +optional
 	History History `json:"history,omitzero"`
-	// idleTTLSeconds is as in a Workspace. If it is omitted, an existing one keeps its own.
+	// idleTTLSeconds deletes the workspace after it has been unused for this long. Omitting the field keeps the current
+	// TTL of an existing workspace.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	IdleTTLSeconds int32 `json:"idleTTLSeconds,omitempty"`
-	// attempt has no meaning of its own. Raise it to apply the same template again, as after the Workspace was deleted.
+	// attempt is a counter. Increase it to apply an unchanged template again, for example after the Workspace was
+	// deleted.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
@@ -97,7 +104,7 @@ type WorkspaceTemplate struct {
 // +kubebuilder:validation:MaxLength=256
 type Revision = string
 
-// HasBase reports whether the template says what the workspace starts from.
+// HasBase reports whether the template specifies what the workspace starts from.
 func (t *WorkspaceTemplate) HasBase() bool {
 	hasFiles := t.Git != nil || t.Image != nil || t.Snapshot != nil
 	return hasFiles || t.Fork != nil || t.Empty != nil
@@ -107,8 +114,9 @@ func (t *WorkspaceTemplate) HasBase() bool {
 // may be mistyped.
 func (t *WorkspaceTemplate) CanCreate() bool { return t.HasBase() || t.Size != nil || t.Temporary }
 
-// Continues reports whether a workspace with this spec has the template's base, or the template has none. Both must
-// agree on whether it is temporary, because the user of a template relies on that to keep or to purge the files.
+// Continues reports whether the template can reuse a workspace with this spec: either the bases match, or the template
+// sets no base. A template that can create a workspace must also agree on whether the workspace is temporary, because
+// that decides whether the files are retained or purged.
 func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 	switch {
 	case t.Fork != nil:
@@ -184,17 +192,18 @@ type WorkspaceMountStatus struct {
 	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	AppliedTemplate string `json:"appliedTemplate,omitempty"`
-	// created is true if that template has created the Workspace.
+	// created is true if the mount's template created the Workspace.
 	//
 	// +optional
 	Created bool `json:"created,omitzero"`
-	// writer is the ID of the copy in this object's Pod, from the mount until its final save is stored.
+	// writer is the ID of the workspace's writable copy in the selected Pod. It is set from the mount until the final
+	// save is stored.
 	//
 	// +optional
 	Writer WriterID `json:"writer,omitempty"`
-	// awaitedRecord is set while the Workspace's status is behind, and has not shown that writer yet. It is the last
-	// record that the writer has reported. The final save is not confirmed until the Workspace's status.record has
-	// reached it.
+	// awaitedRecord is the number of the last store record that the writer reported. It is set while the Workspace's
+	// status does not show the writer yet. The final save is not confirmed until the Workspace's status.record reaches
+	// this number.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -206,7 +215,7 @@ type WorkspaceMountStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	TotalBytes int64 `json:"totalBytes,omitempty"`
-	// writtenBytes is how many of those bytes have been written.
+	// writtenBytes is how many of the totalBytes have been written.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -214,7 +223,7 @@ type WorkspaceMountStatus struct {
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
 }
 
-// IsReleased reports whether the status of w confirms that the mount's writer no longer has the workspace.
+// IsReleased reports whether the status of w confirms that the mount's writer released the workspace.
 func (s WorkspaceMountStatus) IsReleased(w *Workspace) bool {
 	return w.Status.Writer != s.Writer && w.Status.Record >= s.AwaitedRecord
 }

@@ -11,12 +11,14 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// WorkspaceFinalizer is on a Workspace only while a node has it, so that a deletion waits for the final save.
+// WorkspaceFinalizer makes the deletion of a Workspace wait for the final save. It is set only while a node uses the
+// workspace.
 const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 
-// Workspace is a writable copy that outlives its Pod: it is saved to the store, and continues in the next Pod
-// that mounts it, on any node. One Pod has it at a time. Deleting it waits while it is mounted. Its files are then
-// retained, and a new Workspace with the same name and owner adopts them, unless it is temporary.
+// Workspace is a writable directory that outlives its Pod. Its changes are saved to the store, and restored in the next
+// Pod that mounts it, on any node. Only one Pod can mount a workspace at a time, and deletion waits until the workspace
+// is unmounted. Unless the workspace is temporary, its files are retained after deletion, and a new Workspace with the
+// same name and owner adopts them.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -52,7 +54,7 @@ type Workspace struct {
 	//
 	// +required
 	Spec WorkspaceSpec `json:"spec"`
-	// status shows which Pod has the workspace, and what is stored.
+	// status shows which Pod mounts the workspace, and what is stored.
 	//
 	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the workspace controller, which runs if the chart has controller.enabled, copyOnWrite.enabled, and store.url or sharedVolume.claimName, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	// +optional
@@ -73,18 +75,19 @@ func (w *Workspace) ReadyCondition() metav1.Condition {
 	return currentReady(w.Status.Conditions, w.Generation)
 }
 
-// HasRestoredStatus reports whether the status was written for another object, or names another object's directory. It
-// then says nothing about this one.
+// HasRestoredStatus reports whether the status was written for another object, or names another object's directory.
+// Such a status must be ignored.
 func (w *Workspace) HasRestoredStatus() bool {
 	namesOtherUID := w.Status.ObjectUID != "" && w.Status.ObjectUID != w.UID
 	return namesOtherUID || isForeignStoreID(w.Status.StoreID, RetainedWorkspace, w.Name, w.Spec.Access)
 }
 
-// Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.
+// Prepared reports whether the workspace was assigned a store directory and a size, and so can be mounted. A prepared
+// workspace stays prepared.
 func (w *Workspace) Prepared() bool { return w.Status.Size != nil && !w.HasRestoredStatus() }
 
-// Opened reports whether the status shows that a node has had the workspace, or that it stores a checkpoint or adopted
-// data. A false result may be outdated.
+// Opened reports whether the status shows that a node ever opened the workspace, or that the workspace stores a
+// checkpoint or adopted data. A false result may be outdated.
 func (w *Workspace) Opened() bool {
 	return w.Status.Record > 0 || w.Status.LostRecord != "" || w.Status.Adopted
 }
@@ -109,8 +112,8 @@ func (w *Workspace) StoredBytes() int64 {
 	return bytes
 }
 
-// Resume is [Mount.Grant] for a mount whose source is the workspace w, which must be prepared. An image is as the
-// spec names it, without status.imageDigest.
+// Resume returns the grant entry that mounts the workspace w, which must be prepared. A base image keeps the reference
+// from the spec, without status.imageDigest.
 func (m Mount) Resume(w *Workspace) grant.Mount {
 	spec := w.EffectiveSpec()
 	spec.Image = w.Spec.Image
@@ -139,7 +142,8 @@ func (s WorkspaceSpec) StartsEmpty() bool { return s.Git == nil && s.Image == ni
 // commit or the image beneath it.
 func (s WorkspaceSpec) InheritsBase() bool { return s.Snapshot != nil || s.Fork != nil }
 
-// Entry returns m as a plain copy with the spec's base and size. base is the snapshot, if the spec names one.
+// Entry returns the grant entry that mounts m as a plain writable copy of the spec's base and size. If the spec names a
+// snapshot or a fork, base supplies the commit or image.
 func (s WorkspaceSpec) Entry(m Mount, base *MountSnapshot) grant.Mount {
 	m.Git = s.Git
 	m.Image = s.Image
@@ -162,8 +166,8 @@ type WorkspaceList struct {
 	Items []Workspace `json:"items"`
 }
 
-// WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of
-// another loss: "damaged-NUMBER" or "record-NUMBER".
+// WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept "damaged-NUMBER",
+// which identifies damaged data, or "record-NUMBER", which identifies a rollback of the store.
 //
 // +kubebuilder:validation:Pattern=`^\w[\w.-]*$`
 // +kubebuilder:validation:MinLength=1
@@ -176,9 +180,10 @@ type WriterID = string
 // +kubebuilder:validation:MaxLength=1024
 type Text = string
 
-// WorkspaceSpec has at most one base: git, image, snapshot or fork. Without one, the workspace starts empty. The base is
-// shared and read-only, and does not count against the size. The policy must allow a writable copy of it, at creation
-// and at each mount. Only a secretName may have variables, which get the values of each mount.
+// WorkspaceSpec describes a workspace. Set at most one base to start from: git, image, snapshot or fork. Without a
+// base, the workspace starts empty. The base is shared and read-only, and does not count against the size. The policy
+// must allow a writable copy of the base, at creation and at each mount. Only secretName may contain variables, which
+// are expanded for each mount.
 //
 // +kubebuilder:validation:AtMostOneOf=git;snapshot;fork
 // +kubebuilder:validation:XValidation:rule=`!has(self.image) || !has(self.git) && (!has(self.snapshot) && !has(self.fork) || self.image.reference.contains('@'))`,message="a workspace has at most one base: beside snapshot or fork, image can only name their digest under another repository",fieldPath=".image"
@@ -190,42 +195,44 @@ type Text = string
 type WorkspaceSpec struct {
 	Access `json:",inline"`
 
-	// git is a commit of a Git repository. The workspace stores it after the first mount, and then needs neither the
-	// server nor the Secret. Its url and secretName may change, as when the repository has moved: the next mount then
-	// fetches the commit from the new url.
+	// git is the Git commit to start from. The commit is stored after the first mount, and the workspace then needs
+	// neither the Git server nor the Secret. If the repository moves, url and secretName may be changed; the next mount
+	// then fetches the commit from the new url.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.commit == oldSelf.commit && (has(self.depth) ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch) ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))`,message="the base cannot change: create another Workspace"
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
 	// revision is the branch or tag that git.commit was resolved from. A MountBinding's template with the same revision
-	// continues the workspace.
+	// reuses the workspace.
 	//
 	// +optional
 	Revision Revision `json:"revision,omitempty"`
-	// image is an OCI image. The first mount pins its digest. The reference may change to that digest under another
-	// repository, as when the registry has moved: the next mount then pulls it from there. For that, it may also be set
-	// beside snapshot or fork.
+	// image is the OCI image to start from. The first mount pins its digest. If the image moves, change the reference
+	// to the same digest in the new repository, and the next mount pulls from there. To relocate an inherited image in
+	// this way, image may be set together with snapshot or fork.
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
-	// snapshot is a MountSnapshot, which may be deleted once the workspace is ready.
+	// snapshot is the MountSnapshot to start from. The snapshot may be deleted once the workspace is ready.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.name == oldSelf.name`,message="the base cannot change: create another Workspace"
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
-	// fork is a checkpoint of another Workspace, which keeps it until this one is purged. A fork is always temporary, and its
-	// default size is that of the other Workspace.
+	// fork is the checkpoint of another Workspace to start from. The checkpoint is kept until the fork is purged. A
+	// fork is always temporary, and its size defaults to the size of the other Workspace.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="the base cannot change: create another Workspace"
 	// +optional
 	Fork *ForkSource `json:"fork,omitempty"`
-	// temporary purges the files when the workspace is deleted, and gives idleTTLSeconds the default of a day.
+	// temporary purges the files when the workspace is deleted, and makes idleTTLSeconds default to one day.
 	//
 	// +optional
 	Temporary bool `json:"temporary,omitzero"`
 
-	// size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored, besides
-	// history.budget. It has the same default as a mount's copyOnWrite.size, and may grow, also while it is mounted.
+	// size is the space for changes to the base, from 16Mi to 4Ti. Defaults to the smaller of 4Gi and the policy rule's
+	// maxSize, or to the size of the workspace that a snapshot or fork was taken from. The size can be increased, even
+	// while the workspace is mounted. Three times the size, plus history.budget, counts against the policy's
+	// limits.stored.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -239,16 +246,17 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	SaveIntervalSeconds int32 `json:"saveIntervalSeconds,omitempty"`
-	// idleTTLSeconds deletes the workspace once it has been unused for so long: since status.lastUsedAt, or since this
-	// object became ready if that is later. Its files are retained, unless it is temporary. It is kept while a
-	// MountBinding or a fork needs it, or anything is not saved; the condition Ready says why. Setting it needs the verb
-	// delete.
+	// idleTTLSeconds deletes the workspace after it has been unused for this long. The time counts from
+	// status.lastUsedAt, or from when the Workspace became ready, whichever is later. The files are retained unless the
+	// workspace is temporary. A workspace does not expire while a MountBinding or a fork needs it, or while changes are
+	// unsaved; the Ready condition explains the delay. Setting this field requires permission to delete the Workspace.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	IdleTTLSeconds int32 `json:"idleTTLSeconds,omitempty"`
-	// saveRequest asks for a save when it is raised. The save has ended once status.saveRequest is at least as high.
+	// saveRequest is a counter. Increase it to request a save. The save is finished when status.saveRequest reaches
+	// this number, and status.saveRequestError then reports any failure.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -263,59 +271,60 @@ type WorkspaceSpec struct {
 	//
 	// +optional
 	History History `json:"history,omitzero"`
-	// pins are checkpoints that are kept until they are removed from this list. Together with the checkpoints that forks
-	// start from, they must fit history.budget, and be at most 16. status.pins shows the results.
+	// pins lists checkpoints that are protected from pruning. At most 16 checkpoints can be pinned, including the
+	// checkpoints that forks start from, and together they must fit history.budget. status.pins shows the results.
 	//
 	// +kubebuilder:validation:MaxItems=16
 	// +listType=map
 	// +listMapKey=checkpoint
 	// +optional
 	Pins []Pin `json:"pins,omitempty"`
-	// rewind asks for the content of an earlier checkpoint, or promotes a fork. A request that the object is created with
-	// is never carried out.
+	// rewind restores the files of an earlier checkpoint, or promotes a fork. A request that is already set when the
+	// Workspace is created is never carried out.
 	//
 	// +optional
 	Rewind RewindRequest `json:"rewind,omitzero"`
-	// dropHistory asks for older checkpoints to be removed for good. A request that the object is created with is never
-	// carried out.
+	// dropHistory permanently deletes older checkpoints. A request that is already set when the Workspace is created is
+	// never carried out.
 	//
 	// +optional
 	DropHistory DropHistoryRequest `json:"dropHistory,omitzero"`
-	// takeover is the value of status.writer if that writer's node is lost. The next Pod then continues from the last
-	// save, although the writer has not released the workspace. That is not needed if the writer's Node is deleted, has
-	// the taint node.kubernetes.io/out-of-service, or has lost its disk.
+	// takeover releases a workspace whose node is lost. Set it to the value of status.writer. The next Pod then resumes
+	// from the last save, without the lost node's unsaved changes. The field is not needed if the Node is deleted, is
+	// tainted with node.kubernetes.io/out-of-service, or has lost its disk.
 	//
 	// +kubebuilder:validation:XValidation:rule=`!self.startsWith('damaged-')`,message="must name a writer: to continue without damaged files, set acceptDamage"
 	// +optional
 	Takeover WriterID `json:"takeover,omitempty"`
-	// acceptDamage is the value "damaged-NUMBER" that the condition Damaged names. The next Pod then continues without the
-	// damaged files. That deletes nothing.
+	// acceptDamage lets the next Pod resume without the damaged files. Set it to the value "damaged-NUMBER" from the
+	// Damaged condition. Accepting damage deletes nothing.
 	//
 	// +kubebuilder:validation:Pattern=`^damaged-[0-9]+$`
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	AcceptDamage string `json:"acceptDamage,omitempty"`
-	// acceptLoss clears the condition ChangesLost if it lists the value that the condition names: a writer, or
-	// status.lostRecord. That deletes nothing.
+	// acceptLoss acknowledges lost changes, and clears the ChangesLost condition. Add the value that the condition
+	// names, which is a writer ID or status.lostRecord. Accepting a loss deletes nothing.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=set
 	// +optional
 	AcceptLoss []WriterID `json:"acceptLoss,omitempty"`
-	// discard lists writers whose recovered changes are deleted, also if those arrive later. See status.recovered.
+	// discard deletes recovered changes. List the writer IDs from status.recovered. Changes that a listed writer stores
+	// later are deleted too.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=set
 	// +optional
 	Discard []WriterID `json:"discard,omitempty"`
-	// fromTemplate is true if the controller has created the object from a MountBinding's template. Until a node opens
-	// it, a later template then also corrects it to a smaller size, or to another commit of its revision.
+	// fromTemplate is true if the controller created the Workspace from a MountBinding's template. Until a node opens
+	// such a workspace, a later template can also reduce its size, or move it to another commit of the same revision.
 	//
 	// +optional
 	FromTemplate bool `json:"fromTemplate,omitzero"`
-	// abandon locks the workspace for ever if it is this object's UID, unless a node has opened it. The controller sets
-	// it before it replaces a workspace that a MountBinding corrects.
+	// abandon permanently prevents mounts of a workspace that no node has opened yet. Its value must be the Workspace's
+	// UID. The controller sets it before replacing a Workspace that does not match a MountBinding's template.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1

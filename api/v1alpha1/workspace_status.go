@@ -6,14 +6,14 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// WorkspaceStatus shows which Pod has a workspace, and what is stored.
+// WorkspaceStatus shows which Pod mounts a workspace, and what is stored.
 //
 // +kubebuilder:validation:MinProperties=1
 type WorkspaceStatus struct {
-	// conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
-	// saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; after a
-	// takeover, ChangesLost; Damaged while some stored data cannot be read; and MountFailed from a failed mount until the
-	// next successful one.
+	// conditions describes the workspace's health. Ready is true if the size is allocated and the workspace can be
+	// mounted. Saved is false while saves fail or are overdue, and unknown while a save is pending or the node's agent
+	// is not ready. ChangesLost appears after a takeover or a rollback of the store. Damaged appears while some stored
+	// data cannot be read. MountFailed appears after a failed mount, until a mount succeeds.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -24,29 +24,29 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	StoreID StoreID `json:"storeID,omitempty"`
-	// objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
-	// as from a backup, is ignored.
+	// objectUID is the UID of the object for which this status was written. A status with another object's UID, such as
+	// a status restored from a backup, is ignored.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	ObjectUID types.UID `json:"objectUID,omitempty"`
-	// adopted is true if the data is that of an earlier object.
+	// adopted is true if the workspace took over the retained data of an earlier Workspace.
 	//
 	// +optional
 	Adopted bool `json:"adopted,omitzero"`
-	// base is what the changes apply to.
+	// base is the source that the workspace's changes apply to.
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
-	// git has the commit, the branch and the depth of adopted data, if they are not those of spec.git, as when
-	// spec.revision has moved since. Mounts use these.
+	// git is the commit, branch and depth of adopted data. It is set only if they differ from spec.git, for example
+	// because spec.revision has moved. Mounts then use these values.
 	//
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
-	// baseBytes is what a Git base counts against limits.stored: its size once it is stored, and until then the room that
-	// is reserved for it.
+	// baseBytes is the space that a Git base counts against limits.stored. It is a reservation until the base is
+	// stored, and the actual size afterwards.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -60,11 +60,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Snapshot BaseSnapshot `json:"snapshot,omitzero"`
-	// parent is set for a fork. Its base and its snapshot are those of the parent.
+	// parent is the checkpoint that a fork builds on. A fork inherits base and snapshot from its parent.
 	//
 	// +optional
 	Parent Parent `json:"parent,omitzero"`
-	// size is the size that the policy has allowed. Adopted data keeps its size although spec.size is smaller.
+	// size is the size that the policy has allowed. Adopted data keeps its size even if spec.size is smaller.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -72,7 +72,7 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// used is how much of size the changes took at the last save.
+	// used is the space that the changes occupied at the last save.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -80,7 +80,7 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Used *resource.Quantity `json:"used,omitempty"`
-	// inodes is how many files, directories and symlinks the changes had at the last save, and how many they can have.
+	// inodes reports the number of files, directories and symlinks in the changes at the last save, and the limit.
 	//
 	// +optional
 	Inodes Inodes `json:"inodes,omitzero"`
@@ -92,13 +92,13 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	SavedAt *metav1.Time `json:"savedAt,omitempty"`
-	// lastUsedAt is when the workspace was last mounted or unmounted, or got a checkpoint. While podName is set, it is
-	// in use although this time may be old. Reading it through a MountExport or a MountSnapshot does not count.
+	// lastUsedAt is the time of the last mount, unmount or checkpoint. While podName is set, the workspace is in use
+	// even if this time is old. Exports and snapshots do not count as use.
 	//
 	// +optional
 	LastUsedAt *metav1.Time `json:"lastUsedAt,omitempty"`
-	// record is the number of the latest record in the store, once the workspace was opened or saved. After
-	// lostRecord, it stays until the next mount.
+	// record is the number of the workspace's latest metadata record in the store. It is set once the workspace is
+	// opened or saved. If lostRecord is set, record keeps its value until the next mount.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -108,8 +108,8 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Abandoned bool `json:"abandoned,omitzero"`
-	// lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
-	// of a backup.
+	// lostRecord is set to "record-NUMBER" if that record disappeared from the store and only older records remain, for
+	// example after a backup was restored.
 	//
 	// +optional
 	LostRecord WriterID `json:"lostRecord,omitempty"`
@@ -121,11 +121,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Omitted Text `json:"omitted,omitempty"`
-	// podName is the Pod that has the workspace, until its final save is stored.
+	// podName is the Pod that mounts the workspace. It stays set until the Pod's final save is stored.
 	//
 	// +optional
 	PodName Text `json:"podName,omitempty"`
-	// podUID is the UID of that Pod.
+	// podUID is the UID of the Pod in podName.
 	//
 	// +optional
 	PodUID Text `json:"podUID,omitempty"`
@@ -137,16 +137,18 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	NodeName Text `json:"nodeName,omitempty"`
-	// nodeUID is the UID of the Node that has the writer's copy. It is unset once that Node was deleted or its agent
-	// lacks the copy, so a replacement with the same name does not end a takeover.
+	// nodeUID is the UID of the Node that holds the workspace's writable copy. It is cleared when the Node is deleted
+	// or its agent no longer finds the copy, so that a new Node with the same name does not cancel a takeover.
 	//
 	// +optional
 	NodeUID Text `json:"nodeUID,omitempty"`
-	// writer is the ID of the workspace's copy on that node. Set spec.takeover to it if the node is lost.
+	// writer is the ID of the workspace's writable copy on the node in nodeName. Set spec.takeover to it if the node is
+	// lost.
 	//
 	// +optional
 	Writer WriterID `json:"writer,omitempty"`
-	// takeover is the writer whose unsaved changes the next Pod may lose, or the damage whose files it may leave out.
+	// takeover identifies the loss that the next mount may accept: either a writer whose unsaved changes are left
+	// behind, or damage whose files are left out.
 	//
 	// +optional
 	Takeover WriterID `json:"takeover,omitempty"`
@@ -162,7 +164,7 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
-	// saveRequest is the last spec.saveRequest that has ended.
+	// saveRequest is the last spec.saveRequest that finished, successfully or not.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -172,12 +174,13 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	SaveRequestError Text `json:"saveRequestError,omitempty"`
-	// saveRequestCheckpoint is the checkpoint that has the state at saveRequest. It is unset if that save has failed, or
-	// if the workspace has no checkpoint and needs a mount for its first one, because the store lacks its base.
+	// saveRequestCheckpoint is the checkpoint that contains the files as of saveRequest. It is unset if the save
+	// failed. It is also unset if no checkpoint exists yet and the base is not stored; such a workspace must be mounted
+	// first.
 	//
 	// +optional
 	SaveRequestCheckpoint Checkpoint `json:"saveRequestCheckpoint,omitzero"`
-	// checkpoint is the newest checkpoint. `node-mounts checkpoints` lists all of them.
+	// checkpoint is the newest checkpoint. `node-mounts checkpoints` lists the whole history.
 	//
 	// +optional
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
@@ -187,8 +190,8 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	KeptCheckpoints int32 `json:"keptCheckpoints,omitempty"`
-	// historyBytes is what the history counts against limits.stored: the budget that the policy has allowed, or more until
-	// the history has shrunk to a lowered budget.
+	// historyBytes is the space that the history counts against limits.stored. It equals the budget that the policy
+	// allowed. After the budget is lowered, it stays higher until the history shrinks.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -204,8 +207,8 @@ type WorkspaceStatus struct {
 	// +listType=atomic
 	// +optional
 	Pins []PinStatus `json:"pins,omitempty"`
-	// forks are the names of the forks whose parent this workspace is. While there are any, their checkpoints stay, and
-	// its purge and its idle TTL wait.
+	// forks lists the forks whose parent is this workspace. While forks exist, the checkpoints that they start from are
+	// kept, and this workspace neither expires nor is purged.
 	//
 	// +kubebuilder:validation:MaxItems=256
 	// +listType=atomic
@@ -219,8 +222,8 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	DropHistory RequestResult `json:"dropHistory,omitzero"`
-	// recovered lists the changes that writers have stored after a takeover. To get at them, take a MountSnapshot
-	// with spec.workspace.recovered, and mount that.
+	// recovered lists unsaved changes that a lost node stored when it returned after a takeover. To read the changes,
+	// create a MountSnapshot with spec.workspace.recovered, and mount the snapshot.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic
@@ -228,10 +231,10 @@ type WorkspaceStatus struct {
 	Recovered []RecoveredChanges `json:"recovered,omitempty"`
 }
 
-// Inodes is the use of a copy's inodes. It has one for each 4Ki of its size. Without a free one, creating a file fails
-// with ENOSPC.
+// Inodes reports a copy's inode usage. A copy gets one inode for each 4Ki of its size. When no inode is free, creating
+// a file fails with ENOSPC.
 type Inodes struct {
-	// used includes a few that the filesystem needs itself.
+	// used is the number of inodes in use, including a few that the filesystem itself needs.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -243,7 +246,7 @@ type Inodes struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +required
 	Total int64 `json:"total,omitempty"`
-	// summary is used as a percentage of total, such as "42%".
+	// summary is the percentage of inodes in use, such as "42%".
 	//
 	// +required
 	Summary Text `json:"summary,omitempty"`
@@ -261,7 +264,8 @@ type BaseSnapshot struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
-	// diskBytes is the most that they take on a node, and counts against limits.nodeDisk.
+	// diskBytes is the maximum disk space that the snapshot's changes use on a node. It counts against the policy's
+	// limits.nodeDisk.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -273,7 +277,7 @@ type BaseSnapshot struct {
 	Shared bool `json:"shared,omitzero"`
 }
 
-// RecoveredChanges is the whole workspace as a writer had it when it noticed a takeover.
+// RecoveredChanges is the complete state of a workspace on a node at the time that the node noticed a takeover.
 type RecoveredChanges struct {
 	// writer is the writer's ID, for a MountSnapshot's spec.workspace.recovered and for spec.discard.
 	//
@@ -295,12 +299,12 @@ type RecoveredChanges struct {
 //
 // +kubebuilder:validation:MinProperties=1
 type StoreReference struct {
-	// name is the location of its bucket, or the name of its PersistentVolumeClaim.
+	// name is the location of the store's bucket, or the name of its PersistentVolumeClaim.
 	//
 	// +optional
 	Name Text `json:"name,omitempty"`
-	// generation is the chart value store.generation, which an administrator raises after replacing the store. It changes
-	// here once the workspace continues in the new store.
+	// generation is the chart value store.generation, which an administrator raises after replacing the store. This
+	// field is updated once the workspace continues in the new store.
 	//
 	// +optional
 	// +kubebuilder:validation:Minimum=1
