@@ -42,7 +42,7 @@ type MountBindings struct {
 	api rest.Interface
 }
 
-// NewMountBindings returns a client. The REST client may be that of any API group, such as
+// NewMountBindings returns a client for MountBindings. The REST client may be that of any API group, such as
 // clientset.CoreV1().RESTClient().
 func NewMountBindings(api rest.Interface) *MountBindings { return &MountBindings{api: api} }
 
@@ -52,7 +52,7 @@ func (c *MountBindings) Get(ctx context.Context, namespace, name string) (*v1alp
 }
 
 // List returns all users' bindings that [NewBinding], the CLI or the Python client made for a Pod or for its
-// SandboxClaim. It omits those that cannot be decoded, which grant nothing.
+// SandboxClaim. It omits bindings that cannot be decoded, which grant nothing.
 func (c *MountBindings) List(ctx context.Context, pod metav1.Object) ([]v1alpha1.MountBinding, error) {
 	owners := string(pod.GetUID())
 	if claim := pod.GetLabels()[agentsandbox.ClaimUIDLabel]; claim != "" && len(validation.IsValidLabelValue(claim)) == 0 {
@@ -79,12 +79,12 @@ func appliesTo(o *v1alpha1.MountBinding, pod metav1.Object) bool {
 	return slices.ContainsFunc(o.Status.Pods, func(p v1alpha1.PodStatus) bool { return p.Name == pod.GetName() })
 }
 
-// Apply creates a binding, or replaces the spec and the owners of the one with its name. If they are equal, it writes
-// nothing. Pass the result to [MountBindings.Wait].
+// Apply creates a binding, or replaces the spec and the owners of an existing binding with the same name. If the spec
+// is unchanged, Apply writes nothing. Pass the result to [MountBindings.Wait].
 //
 // The commit of a Git source, also in a workspace's template, may be a branch or a tag; see [ResolveRevision]. With a
-// [v1alpha1.WorkspaceTemplate], the controller creates or continues the workspace. If a new mount names a workspace
-// that is missing and that it cannot create, Apply writes nothing, and returns the error of [Workspaces.Require].
+// [v1alpha1.WorkspaceTemplate], the controller creates or reuses the workspace. If a new mount names a missing
+// workspace without a template that can create it, Apply writes nothing, and returns the error of [Workspaces.Require].
 func (c *MountBindings) Apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
 	written, err := retryRaces(ctx, func() (*v1alpha1.MountBinding, error) { return c.tryApply(ctx, o.DeepCopy()) })
 	if refusal, isRefused := errors.AsType[*MountError](err); isRefused {
@@ -160,9 +160,9 @@ func hasWorkspace(o *v1alpha1.MountBinding, target, name string) bool {
 	return m.Workspace != nil && m.Workspace.Name == name
 }
 
-// SetTemplate gives the workspace that o has at target another template, or none, for example to grow it. Unlike
-// [MountBindings.Apply] it leaves the rest of the binding as it is, so it suits one that another client has written.
-// Pass the result to [MountBindings.Wait].
+// SetTemplate replaces the template of the workspace that o mounts at target, for example to grow the workspace. A nil
+// template removes it. The rest of the binding is unchanged, so SetTemplate is safe on a binding that another client
+// wrote. Pass the result to [MountBindings.Wait].
 func (c *MountBindings) SetTemplate(ctx context.Context, o *v1alpha1.MountBinding, target string, t *v1alpha1.WorkspaceTemplate) (*v1alpha1.MountBinding, error) {
 	known, _ := mountAt(o, target)
 	return retryRaces(ctx, func() (*v1alpha1.MountBinding, error) {
@@ -238,16 +238,16 @@ func statusAt(o *v1alpha1.MountBinding, target string) v1alpha1.MountStatus {
 	return o.Status.Mounts[i]
 }
 
-// Wait blocks until the binding is ready, or one of its mounts has failed. The error then joins a [*MountError] for
-// each failed mount; the others stay mounted. If ctx is done first, it joins one for each pending mount. Wait always
-// returns the last version of the binding, and survives API server outages. If it has workspaces, pass it to
-// [BindingProblem].
+// Wait blocks until the binding is ready or a mount fails. The error joins a [*MountError] for each failed mount; the
+// other mounts stay mounted. If ctx is done first, the error joins a [*MountError] for each pending mount. Wait
+// survives API server outages, and always returns the last version of the binding. If the binding mounts workspaces,
+// check the result with [BindingProblem].
 func (c *MountBindings) Wait(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
 	return waitFor(ctx, c.api, bindingsResource, o, outcome)
 }
 
-// WaitAccepted is [MountBindings.Wait], but also returns once the binding's workspaces are ready and the controller
-// reports that the mounts are pending.
+// WaitAccepted blocks until the controller accepts the binding and its workspaces are ready, or until a mount fails.
+// The mounts may still be pending when it returns. The error joins a [*MountError] for each failed mount.
 func (c *MountBindings) WaitAccepted(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
 	return waitFor(ctx, c.api, bindingsResource, o, func(o *v1alpha1.MountBinding) (bool, error) {
 		done, err := outcome(o)
@@ -281,9 +281,9 @@ func outcome(o *v1alpha1.MountBinding) (done bool, _ error) {
 	return state == v1alpha1.MountFailed, errors.Join(errs...)
 }
 
-// BindingProblem returns a [*MountError] if the saves of one of a binding's workspaces fail or are overdue, joined with
-// one of [v1alpha1.ReasonChangesLost] if this resume has lost changes. Neither keeps a binding from being ready. The
-// field ChangesLost of the binding's Status.Mounts says which checkpoint the workspace has gone back to.
+// BindingProblem reports workspace problems that do not keep a binding from being ready. The error joins a
+// [*MountError] for failing or overdue saves, and a [*MountError] with [v1alpha1.ReasonChangesLost] if a workspace was
+// resumed without some changes. [v1alpha1.MountStatus.ChangesLost] then describes the loss.
 func BindingProblem(o *v1alpha1.MountBinding) error {
 	return errors.Join(
 		conditionError(o.Status.Conditions, v1alpha1.ConditionSaved, metav1.ConditionFalse),

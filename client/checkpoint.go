@@ -2,7 +2,8 @@ package client
 
 import "time"
 
-// Checkpoint is one saved state of a workspace. Calls that take one need only its Namespace, Workspace and Number.
+// Checkpoint is one saved state of a workspace. Calls that take a Checkpoint need only its Namespace, Workspace and
+// Number.
 type Checkpoint struct {
 	Namespace string `json:"namespace"`
 	Workspace string `json:"workspace"`
@@ -12,13 +13,14 @@ type Checkpoint struct {
 	// content, which can exist after a purge or the restore of a backup.
 	Digest  string    `json:"digest,omitempty"`
 	SavedAt time.Time `json:"savedAt"`
-	// Note is that of the save that has created the checkpoint.
+	// Note is the note that was passed to the save.
 	Note string `json:"note,omitempty"`
-	// AddedBytes is what that save has added to the store.
+	// AddedBytes is the number of bytes that the checkpoint added to the store.
 	AddedBytes int64 `json:"addedBytes"`
-	// RewoundTo is 0, unless a rewind has created the checkpoint. It is then the number of the one with the same content.
+	// RewoundTo is the number of the checkpoint whose files a rewind restored, or 0 if no rewind created this
+	// checkpoint.
 	RewoundTo int64 `json:"rewoundTo,omitempty"`
-	// PromotedFrom is set if a promotion has created the checkpoint, and is the name of the fork with the same content.
+	// PromotedFrom is the name of the fork whose promotion created this checkpoint, or "".
 	PromotedFrom string `json:"promotedFrom,omitempty"`
 	// Pinned is true if a user has pinned the checkpoint, and Forks is the number of forks that need it. Only
 	// [Export.Checkpoints] sets them.

@@ -14,14 +14,15 @@
 // For a pool of Pods, [PodTemplate] builds a template that can receive mounts, and [EnsureSecret]
 // creates the Secrets that mounts need.
 //
-// [Client] is for Operators, which own their Pods' grants. With the controller, use [MountBindings].
+// [Client] is for operators that write their own Pods' grants. If the cluster runs the Node Mounts controller, use
+// [MountBindings] instead.
 //
 // # Copy-on-write mounts
 //
-// A mount with the mode [grant.CopyOnWrite] is granted like any other. Revoking it only unmounts its
-// [grant.Copy]: the same target, base and user get the changes back, and any other gets a copy of its
-// own. Only [Client.Discard] and the end of the Pod delete changes. [Snapshots] saves
-// them, and starts other mounts from them. [Workspaces] has copies that outlive their Pods.
+// A mount with the mode [grant.CopyOnWrite] is granted like any other mount. Revoking it only unmounts its
+// [grant.Copy]. A later mount with the same target, base and user gets the changes back, and any other mount gets a new
+// copy. The changes are deleted by [Client.Discard], or when the Pod ends. To keep changes beyond the Pod, use
+// [Workspaces]. [Snapshots] copies a workspace's checkpoint so that other mounts can start from it.
 //
 // # Concurrent writers
 //
@@ -131,7 +132,7 @@ func addsNothing(before, after string) bool {
 	return !slices.ContainsFunc(grant.Decode(after).Mounts, func(m grant.Mount) bool { return !slices.Contains(mounts, m) })
 }
 
-// Grant replaces the Pod's grant with the given mounts. With none, it revokes all mounts.
+// Grant replaces the Pod's grant with the given mounts. Without mounts, it revokes all mounts.
 //
 // Invalid mounts return a [*grant.Refusal] before any request is sent. Other errors wrap
 // [ErrPodNotFound], [ErrPodTerminating], the context's error or an API error. Conflicts are retried
@@ -170,8 +171,8 @@ func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Req
 	}})
 }
 
-// Clear removes the grant and ready annotations, which makes the agent unmount everything and
-// keep only the Pod's copies. No status need follow; to wait for the unmounts, use [Client.Grant] with no mounts.
+// Clear removes the grant and ready annotations, which makes the agent unmount everything and keep only the Pod's
+// copies. The agent may not report a status afterwards. To wait for the unmounts, use [Client.Grant] with no mounts.
 func (c *Client) Clear(ctx context.Context, pod PodRef) error {
 	_, err := c.update(ctx, pod, mutation{op: opRevoke, apply: func(*string) (*string, error) { return nil, nil }})
 	return err

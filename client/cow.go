@@ -16,12 +16,12 @@ import (
 // ErrNoCopy means that the Pod's status lists no mounted copy at a target, or that there is no status yet.
 var ErrNoCopy = errors.New("no writable copy is mounted there")
 
-// Discard deletes the changes in copies, which come from [grant.Status.Copies]. One that is still granted, as from
-// [grant.Status.MountedCopy], is reset: it starts again from its base and snapshot, with a new ID. One that is already
-// gone is ignored, so the call can be repeated.
+// Discard deletes the changes in writable copies, which come from [grant.Status.Copies] or [grant.Status.MountedCopy].
+// A copy that is still granted starts again from its base and snapshot, with a new ID. A copy that no longer exists is
+// ignored, so the call can be repeated.
 //
-// Pass the result to [Client.Wait], which returns once the copies are gone. If the status has [grant.CodeHeld] for a
-// target, a process still uses the previous directory, and gets I/O errors there.
+// Pass the result to [Client.Wait], which returns once the copies are gone. If the status reports [grant.CodeHeld] for
+// a target, a process still uses the previous directory, and gets I/O errors there.
 //
 // The error wraps [ErrPodNotFound], [ErrPodTerminating], [ErrWorkspace], the context's error or an API error.
 func (c *Client) Discard(ctx context.Context, pod PodRef, copies ...grant.Copy) (Request, error) {

@@ -25,28 +25,28 @@ const (
 	busyTimeout = 2 * time.Minute
 )
 
-// ErrForeignCheckpoint means that a [Checkpoint] is not one of the workspace that a call names.
+// ErrForeignCheckpoint means that a [Checkpoint] belongs to a different workspace than the call names.
 var ErrForeignCheckpoint = errors.New("the checkpoint is of another workspace")
 
 // Export reads a snapshot, or the checkpoints of a workspace, without a Pod. It needs the get, create and delete
 // permissions on mountexports. Its errors wrap a [*MountError], [ErrForeignCheckpoint], [ErrNoController], the context's
 // error or an API error. After an error, discard what was written.
 //
-// The sandbox chooses all names and content, and other clients the notes: escape them for terminals.
+// File names, file contents and checkpoint notes are untrusted. Escape them before printing them to a terminal.
 type Export struct {
 	// API may be the REST client of any API group. Its timeout applies to the whole transfer.
 	API       rest.Interface
 	Namespace string
 	Spec      v1alpha1.MountExportSpec
 
-	// Checkpoint is the state of a workspace to read, or nil for the newest. It needs only a Number. The number 0 is
-	// what the workspace has started from.
+	// Checkpoint selects the checkpoint to read, or is nil for the newest. Only its Number is required. The number 0
+	// selects the state that the workspace started from.
 	Checkpoint *Checkpoint
 	// Since is the state of a workspace that Diff, Patch and Tar compare with. If it is nil, they compare with the
 	// commit, the image or the empty directory, and so include the changes in a base snapshot. A fork is instead
 	// compared with the state in which it was forked.
 	Since *Checkpoint
-	// Ignored makes Diff and Patch include .git, and what the base's .gitignore files ignore.
+	// Ignored makes Diff and Patch include .git, and the files that the base's .gitignore rules exclude.
 	Ignored bool
 
 	// Warn, unless it is nil, receives a message if something was omitted, or may have changed since the save.
@@ -58,19 +58,19 @@ type Entry struct {
 	Name string `json:"name"`
 	// Type is file, directory, symlink or other.
 	Type string `json:"type"`
-	// Size is that of a file, in bytes.
+	// Size is the size of a regular file, in bytes.
 	Size int64 `json:"size"`
-	// Mode has the permission bits.
+	// Mode holds the permission bits.
 	Mode       uint32    `json:"mode"`
 	ModifiedAt time.Time `json:"modifiedAt"`
-	// Target is that of a symlink.
+	// Target is the path that a symlink points to.
 	Target string `json:"target,omitempty"`
 	// RawName and RawTarget are set for text that is not UTF-8.
 	RawName   []byte `json:"name_base64,omitempty"`
 	RawTarget []byte `json:"target_base64,omitempty"`
 }
 
-// Diff is how two states differ.
+// Diff lists the differences between two states of a workspace.
 type Diff struct {
 	// Changes are depth-first, and sorted by name.
 	Changes []Change `json:"changes"`
@@ -82,7 +82,7 @@ type Diff struct {
 type Change struct {
 	// Type is A (added), M (modified), D (deleted), R (a renamed directory) or ! (changes are omitted, for Reason).
 	Type string `json:"type"`
-	// Path ends with a slash for a directory. From is the earlier path of a renamed one.
+	// Path ends with a slash for a directory. From is the earlier path of a renamed directory.
 	Path   string `json:"path"`
 	From   string `json:"from,omitempty"`
 	Reason string `json:"reason,omitempty"`
@@ -91,7 +91,7 @@ type Change struct {
 	RawFrom []byte `json:"from_base64,omitempty"`
 }
 
-// Checkpoints returns those that a workspace keeps, oldest first.
+// Checkpoints returns the workspace's checkpoints, oldest first.
 func (e Export) Checkpoints(ctx context.Context) ([]Checkpoint, error) {
 	all, _, err := downloadLines[Checkpoint](ctx, e, export.Checkpoints, export.Options{})
 	for i := range all {
@@ -122,7 +122,7 @@ func (e Export) File(ctx context.Context, w io.Writer, path string) error {
 	return err
 }
 
-// Diff lists the changes.
+// Diff lists the changes between e.Since and the selected checkpoint or snapshot.
 func (e Export) Diff(ctx context.Context) (Diff, error) {
 	options, err := e.rangeOptions()
 	if err != nil {
@@ -133,7 +133,8 @@ func (e Export) Diff(ctx context.Context) (Diff, error) {
 	return Diff{Changes: changes, Ignored: result.Ignored}, err
 }
 
-// Patch writes the changes in the form that `git apply` takes, and returns how many more [Export.Ignored] would add.
+// Patch writes the changes to w as a patch for `git apply`. It returns the number of changes that were left out because
+// [Export.Ignored] is false.
 func (e Export) Patch(ctx context.Context, w io.Writer) (ignored int, _ error) {
 	options, err := e.rangeOptions()
 	if err != nil {
@@ -145,8 +146,8 @@ func (e Export) Patch(ctx context.Context, w io.Writer) (ignored int, _ error) {
 }
 
 // Tar writes the added and modified files as a tar that is safe to unpack into an empty directory. Its member
-// .node-mounts-changes.jsonl, if any, lists the other changes. withGit includes .git and Git's settings and hooks
-// elsewhere, with which Git runs the sandbox's code.
+// .node-mounts-changes.jsonl, if any, lists the other changes. withGit also includes .git, and Git settings and hooks
+// in other places. Running Git in such an export can execute code from the sandbox.
 func (e Export) Tar(ctx context.Context, w io.Writer, withGit bool) error {
 	options, err := e.rangeOptions()
 	if err != nil {
@@ -186,7 +187,8 @@ func (e Export) selector(c *Checkpoint) (*export.Selector, error) {
 	return &export.Selector{Number: c.Number, Digest: c.Digest}, nil
 }
 
-// downloadLines is download for a format that has one line of JSON for each item. Without an error, items is not nil.
+// downloadLines downloads an export whose format is one line of JSON per item, and decodes the items. Without an error,
+// items is not nil.
 func downloadLines[T any](ctx context.Context, e Export, format export.Format, options export.Options) (items []T, _ export.Result, _ error) {
 	var lines bytes.Buffer
 	result, err := e.download(ctx, &lines, format, options)

@@ -24,15 +24,17 @@ const (
 
 // ForkOptions are the settings of a fork, which are all optional.
 type ForkOptions struct {
-	// Name must be free. By default, it is generated. If the name of the forked workspace is from [ObjectName], this
-	// is a plain name of the same user.
+	// Name is the name of the new workspace, which must not exist yet. By default a name is generated. If the forked
+	// workspace was named with [ObjectName], pass a plain name: Fork adds the same user's prefix.
 	Name string
 	// Target defaults to the last target of the workspace that is forked.
 	Target string
-	// Owner and AllowExec are as in [v1alpha1.Mount].
+	// Owner is the "uid:gid" of the files, and defaults to the Pod's user. AllowExec allows executing the files, and
+	// defaults to true.
 	Owner     string
 	AllowExec *bool
-	// Size, History and IdleTTLSeconds are as in [v1alpha1.WorkspaceSpec].
+	// Size limits the fork's changes, History selects the checkpoints to keep, and IdleTTLSeconds deletes the fork when
+	// it is unused. [v1alpha1.WorkspaceSpec] documents their defaults.
 	Size           *resource.Quantity
 	History        v1alpha1.History
 	IdleTTLSeconds int32
@@ -46,10 +48,11 @@ type Fork struct {
 
 // Fork mounts a new temporary workspace that starts from a checkpoint, and waits until the Pod sees it. To fork the
 // present state, pass the result of [Workspaces.Save]. The fork gets the user and the policy of the checkpoint's
-// workspace. The Pod must be in the same namespace, and pod.UID must be set. caller is as for [Workspaces.Save].
+// workspace. The Pod must be in the same namespace, and pod.UID must be set. Pass the result of [WhoAmI] as caller, or
+// nil for a service.
 //
 // A refusal is a [*MountError]. After any error, Fork deletes its MountBinding, and also the fork unless a Pod has used
-// it. That takes up to 20 more seconds, even if ctx has ended.
+// it. This cleanup takes up to 20 more seconds, even if ctx has ended.
 func (c *Workspaces) Fork(ctx context.Context, of Checkpoint, pod PodRef, options ForkOptions, caller *v1alpha1.Author) (Fork, error) {
 	desired, err := c.forkBinding(ctx, of, pod, options, caller)
 	if err != nil {
@@ -165,11 +168,12 @@ func (c *MountBindings) withdraw(ctx context.Context, namespace, name string) er
 	return c.Delete(ctx, binding)
 }
 
-// Promote gives the workspace into the content of a fork's checkpoint, and merges nothing. To promote the fork's present
-// state, pass the result of [Workspaces.Save]. into is the fork's parent or another fork of the same checkpoint, or "" for
-// the workspace that was forked. The fork stays as it is.
+// Promote replaces the files of the workspace named into with the files of a fork's checkpoint, without merging. To
+// promote the fork's current state, pass the result of [Workspaces.Save]. into names the fork's parent or another fork
+// of the same checkpoint; "" means the workspace that was forked. The fork is unchanged.
 //
-// A promotion is a rewind, so the rest is as for [Workspaces.Rewind], and a rewind to the result's Previous undoes it.
+// To undo a promotion, rewind to the result's Previous. [Workspaces.Rewind] documents caller, the errors and
+// cancellation.
 func (c *Workspaces) Promote(ctx context.Context, of Checkpoint, into string, caller *v1alpha1.Author) (Rewound, error) {
 	fork, err := c.Require(ctx, of.Namespace, of.Workspace)
 	if err != nil {

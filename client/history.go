@@ -14,17 +14,19 @@ import (
 var (
 	// ErrMayStillHappen means that a rewind or a drop of history was requested, and is not known to have ended.
 	ErrMayStillHappen = errors.New("it may still happen")
-	// ErrOvertaken means that the Workspace's status has the result of a later request, and so the caller's is unknown.
+	// ErrOvertaken means that a later request replaced the result in the Workspace's status, so the outcome of the
+	// caller's request is unknown.
 	ErrOvertaken = errors.New("another caller's request has followed, so the result is unknown")
 )
 
-// Save stores the changes of a mounted workspace, or waits for its final save. It returns a checkpoint that has all that
-// was written before the call, which is the newest one if nothing has changed and the note is "" or the same. Its Number
-// is 0 if the workspace has no checkpoint, and needs a mount for its first one because the store lacks its image or Git
-// base. The note is then not kept, and only [Export] takes that result.
+// Save stores the changes of a mounted workspace, or waits for the final save of an unmounted workspace. The returned
+// checkpoint contains everything that was written before the call. If no file changed and the note is empty or
+// unchanged, Save returns the newest existing checkpoint. A workspace whose image or Git base is not stored needs a
+// mount before its first checkpoint. Until then, Save drops the note and returns the Number 0, which only [Export]
+// accepts.
 //
-// A note has at most 200 bytes and no control characters. caller is from [WhoAmI], or nil for a service. A failure is a
-// [*MountError].
+// A note is limited to 200 bytes, without control characters. Pass the result of [WhoAmI] as caller, or nil for a
+// service. A failed save returns a [*MountError].
 func (c *Workspaces) Save(ctx context.Context, namespace, name, note string, caller *v1alpha1.Author) (Checkpoint, error) {
 	// The spec has room for one note, so that of a pending request must not be replaced.
 	keepsNotes := func(w *v1alpha1.Workspace) bool {
@@ -66,18 +68,20 @@ func (c Checkpoint) requireSaved() error {
 
 // Rewound is the result of a rewind or a promotion.
 type Rewound struct {
-	// Checkpoint is the one that the rewind has added.
+	// Checkpoint is the new checkpoint that the rewind added.
 	Checkpoint Checkpoint `json:"checkpoint"`
-	// Previous is the state before the rewind, including what was not saved yet. A rewind to it undoes this one.
+	// Previous is the state before the rewind, including changes that were not saved yet. To undo the rewind, rewind to
+	// Previous.
 	Previous Checkpoint `json:"previous"`
 }
 
-// Rewind gives a workspace, mounted or not, the content of one of its checkpoints, and waits until its Pod sees that.
-// caller is as for [Workspaces.Save]. A refusal is a [*MountError], such as [v1alpha1.ReasonWorkspaceBusy] or
-// [v1alpha1.ReasonCheckpointNotFound].
+// Rewind restores a workspace's files to a checkpoint. If the workspace is mounted, Rewind waits until the Pod sees the
+// restored files. Pass the result of [WhoAmI] as caller, or nil for a service. A refusal is a [*MountError], such as
+// [v1alpha1.ReasonWorkspaceBusy] or [v1alpha1.ReasonCheckpointNotFound].
 //
-// If ctx ends first, Rewind cancels the request, which takes up to 10 more seconds, and succeeds if that was too late.
-// After an error, the rewind has not happened and never will, unless that wraps [ErrMayStillHappen] or [ErrOvertaken].
+// If ctx ends first, Rewind cancels the request, which takes up to 10 more seconds. If the rewind completes before the
+// cancellation, Rewind succeeds. An error means that the rewind did not happen and never will, unless the error wraps
+// [ErrMayStillHappen] or [ErrOvertaken].
 func (c *Workspaces) Rewind(ctx context.Context, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
 	return c.rewind(ctx, to.Workspace, to, caller)
 }
@@ -170,20 +174,21 @@ func (c *Workspaces) cancelRewind(ctx context.Context, sent *v1alpha1.Workspace,
 	return rewound, nil
 }
 
-// Remains lists what may still have files of a history that was dropped. So may backups of the store, retained
-// snapshots, snapshots of its forks, and the copies and workspaces that have started from any of those snapshots.
+// Remains lists the places that may still contain files of a dropped history. The list is not complete: the files may
+// also be in backups of the store, in retained snapshots, in snapshots of the workspace's forks, and in copies and
+// workspaces that started from any of those snapshots.
 type Remains struct {
-	// Snapshots has the names of the workspace's MountSnapshots.
+	// Snapshots lists the names of the workspace's MountSnapshots.
 	Snapshots []string `json:"snapshots"`
-	// Recovered has the writers in the workspace's status.recovered.
+	// Recovered lists the writers in the workspace's status.recovered.
 	Recovered []string `json:"recovered"`
 }
 
-// DropHistory saves a workspace, and removes all earlier checkpoints from the store, with the data that only they have.
-// That cannot be undone. caller is as for [Workspaces.Save].
+// DropHistory saves a workspace, and permanently deletes all earlier checkpoints and the data that only they use. Pass
+// the result of [WhoAmI] as caller, or nil for a service.
 //
 // A refusal is a [*MountError], with [v1alpha1.ReasonCheckpointPinned] if one of those checkpoints is pinned or forked.
-// After an error that wraps [ErrMayStillHappen], the same checkpoints may go later.
+// After an error that wraps [ErrMayStillHappen], the checkpoints may still be deleted later.
 func (c *Workspaces) DropHistory(ctx context.Context, namespace, name string, caller *v1alpha1.Author) (Remains, error) {
 	newest, err := c.Save(ctx, namespace, name, "", caller)
 	if err != nil || newest.Number == 0 {
@@ -193,7 +198,8 @@ func (c *Workspaces) DropHistory(ctx context.Context, namespace, name string, ca
 	return c.DropHistoryBefore(ctx, newest, caller)
 }
 
-// DropHistoryBefore is [Workspaces.DropHistory] for the checkpoints before this one, and needs no save.
+// DropHistoryBefore permanently deletes the checkpoints before oldest, and the data that only they use. It does not
+// save the workspace. [Workspaces.DropHistory] documents caller and the errors.
 func (c *Workspaces) DropHistoryBefore(ctx context.Context, oldest Checkpoint, caller *v1alpha1.Author) (Remains, error) {
 	if err := oldest.requireSaved(); err != nil {
 		return Remains{}, err

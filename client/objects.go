@@ -54,7 +54,7 @@ type object[T any] interface {
 	metav1.Object
 }
 
-// send is sendRaw for a response with one object.
+// send sends a request for a custom resource, and decodes the single object in the response.
 func send[T any, P object[T]](ctx context.Context, r *rest.Request, resource, namespace string, body any) (*T, error) {
 	response, err := sendRaw(ctx, r, resource, namespace, body)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 // maxPins is the API's limit on a Workspace's spec.pins.
 const maxPins = 16
 
-// Pin keeps a checkpoint until [Workspaces.Unpin], whatever is saved later. It succeeds if the checkpoint is pinned
-// already. caller is as for [Workspaces.Save].
+// Pin protects a checkpoint from pruning until [Workspaces.Unpin] is called. It succeeds if the checkpoint is pinned
+// already. Pass the result of [WhoAmI] as caller, or nil for a service.
 //
 // A refusal is a [*MountError], such as [v1alpha1.ReasonLimitExceeded] or [v1alpha1.ReasonCheckpointNotFound]. After any
 // other error, the checkpoint may still become pinned.
@@ -52,8 +52,8 @@ func (c *Workspaces) Pin(ctx context.Context, checkpoint Checkpoint, caller *v1a
 	return checkpoint.requireDigest(result.Digest)
 }
 
-// Unpin lets a checkpoint be dropped like any other, once no fork needs it. It succeeds if the checkpoint is not pinned.
-// caller is as for [Workspaces.Save].
+// Unpin removes a checkpoint's pin, so that the checkpoint can be pruned once no fork needs it. It succeeds if the
+// checkpoint is not pinned. Pass the result of [WhoAmI] as caller, or nil for a service.
 func (c *Workspaces) Unpin(ctx context.Context, checkpoint Checkpoint, caller *v1alpha1.Author) error {
 	w, err := c.Require(ctx, checkpoint.Namespace, checkpoint.Workspace)
 	if err != nil {

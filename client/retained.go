@@ -21,23 +21,24 @@ const (
 	withdrawTimeout = 10 * time.Second
 )
 
-// Retained shows and purges the data of deleted workspaces and snapshots. Its permissions and errors are those of
-// [MountBindings]. To get the files of a workspace back, create it again with the same name, owner and base.
+// Retained lists and purges the data of deleted workspaces and snapshots. It needs the ClusterRole node-mounts-user or
+// node-mounts-service. Its errors wrap [ErrNoController], the context's error or an API error, unless stated otherwise.
+// To get the files of a workspace back, create it again with the same name, owner and base.
 type Retained struct {
 	api rest.Interface
 }
 
-// NewRetained returns a client. The REST client may be that of any API group.
+// NewRetained returns a client for retained data. The REST client may be that of any API group.
 func NewRetained(api rest.Interface) *Retained { return &Retained{api: api} }
 
-// List returns the retained data of all users in a namespace, or with "" in all namespaces.
+// List returns the retained data of all users in a namespace. The namespace "" means all namespaces.
 func (c *Retained) List(ctx context.Context, namespace string) ([]v1alpha1.RetainedData, error) {
 	return list[v1alpha1.RetainedData](ctx, c.api.Get(), retainedResource, namespace)
 }
 
-// Purge deletes the files for ever, and waits for that. It is for their owner or an administrator. It never purges
-// files that an object has adopted since r was read, nor those of another cluster. Like [Workspaces.Delete], it refuses
-// files that forks need.
+// Purge permanently deletes retained files, and waits until they are gone. The caller must be their owner or an
+// administrator. Purge never deletes files that were adopted after r was read. It refuses files that belong to another
+// cluster, or that forks depend on.
 func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
 	if r.IsInOwnNamespace() {
 		if err := NewWorkspaces(c.api).checkNoForks(ctx, r.Namespace, r.Data.Name, r.Data.Forks); err != nil {
@@ -60,11 +61,12 @@ func (c *Retained) requestPurge(ctx context.Context, r *v1alpha1.RetainedData) e
 	return nil
 }
 
-// AllowAdoption gives the data of an earlier namespace or of another cluster to the namespace that has its name now, and
-// this UID. It is for a cluster administrator. It has taken effect once [Retained.WaitGone] returns.
+// AllowAdoption lets a namespace adopt data that belonged to an earlier namespace of the same name, or to another
+// cluster. namespace is the UID of the adopting namespace. The caller must be a cluster administrator. The permission
+// is in effect once [Retained.WaitGone] returns.
 //
-// For another cluster's data, stoppedCluster must be the UID of that cluster. The caller thereby states that it will
-// never use this store again. For other data, it is "".
+// For another cluster's data, stoppedCluster must be the UID of that cluster. The caller thereby states that the other
+// cluster will never use this store again. For other data, pass "".
 func (c *Retained) AllowAdoption(ctx context.Context, r *v1alpha1.RetainedData, namespace, stoppedCluster types.UID) error {
 	if r.Data.Cluster != stoppedCluster {
 		return fmt.Errorf("the data of %s is not from the stopped cluster %q, so its own cluster may still use it", r.Data.Name, stoppedCluster)

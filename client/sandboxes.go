@@ -83,8 +83,8 @@ func (c *Users) deleteSandbox(ctx context.Context, s *Sandbox) error {
 	return nil
 }
 
-// EndSandbox deletes the SandboxClaim, if any, that the Python package has created with the workspace as its workdir. Call
-// it after deleting the workspace, which that sandbox would keep mounted.
+// EndSandbox deletes the SandboxClaim, if any, that the Python package has created with the workspace as its workdir.
+// Call it after deleting the workspace, because the sandbox would otherwise keep the workspace mounted.
 func (c *Workspaces) EndSandbox(ctx context.Context, w *v1alpha1.Workspace) error {
 	user := w.Spec.User
 	if w.Spec.Author != nil {

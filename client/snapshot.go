@@ -28,12 +28,12 @@ type Snapshots struct {
 	api rest.Interface
 }
 
-// NewSnapshots returns a Snapshots. The REST client may be that of any API group, such as
+// NewSnapshots returns a client for MountSnapshots. The REST client may be that of any API group, such as
 // clientset.CoreV1().RESTClient().
 func NewSnapshots(api rest.Interface) *Snapshots { return &Snapshots{api: api} }
 
 // Create requests a snapshot, and returns the new object for [Snapshots.Wait]. object needs a namespace, and a name or
-// a generateName. A snapshot is of a checkpoint, so call [Workspaces.Save] first to include the present state.
+// a generateName. A snapshot copies a checkpoint, so call [Workspaces.Save] first to include the present state.
 func (s *Snapshots) Create(ctx context.Context, object metav1.ObjectMeta, spec v1alpha1.MountSnapshotSpec) (*v1alpha1.MountSnapshot, error) {
 	o := &v1alpha1.MountSnapshot{ObjectMeta: object, Spec: spec}
 	o.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind("MountSnapshot"))
@@ -55,13 +55,13 @@ func (s *Snapshots) Delete(ctx context.Context, snapshot *v1alpha1.MountSnapshot
 	return storedObject{snapshot, s.api, snapshotsResource}.deleteAndPurge(ctx)
 }
 
-// DeleteAndRetain is [Snapshots.Delete], but the content is retained for some days, as after kubectl delete. See
-// [Retained].
+// DeleteAndRetain deletes a snapshot without waiting, and keeps its content for the retention period, as kubectl delete
+// does. See [Retained].
 func (s *Snapshots) DeleteAndRetain(ctx context.Context, snapshot *v1alpha1.MountSnapshot) error {
 	return storedObject{snapshot, s.api, snapshotsResource}.deleteAndRetain(ctx)
 }
 
-// WaitDeleted waits until a deleted snapshot is gone, which follows its purge. Its name is free then.
+// WaitDeleted waits until a deleted snapshot is gone, including any requested purge. The name can then be reused.
 func (s *Snapshots) WaitDeleted(ctx context.Context, snapshot *v1alpha1.MountSnapshot) error {
 	pending := &MountError{Reason: v1alpha1.ReasonInProgress, Message: "waiting for the workspace controller to purge " + snapshot.Name}
 	_, err := waitFor(ctx, s.api, snapshotsResource, snapshot, func(*v1alpha1.MountSnapshot) (bool, error) { return false, pending })
@@ -94,9 +94,9 @@ func (s *Snapshots) Wait(ctx context.Context, snapshot *v1alpha1.MountSnapshot, 
 	return snapshot, nil
 }
 
-// Stored returns the named snapshot once it is stored, like [Snapshots.Wait]. If it does not exist or has failed, the
-// error is a [*MountError] with [v1alpha1.ReasonSnapshotNotFound] or [v1alpha1.ReasonSnapshotRefused], or that of
-// [Workspaces.CheckStore].
+// Stored looks up a snapshot by name, and waits until it is stored. The error is a [*MountError] with
+// [v1alpha1.ReasonSnapshotNotFound] if the snapshot does not exist, [v1alpha1.ReasonSnapshotRefused] if it failed, or
+// [v1alpha1.ReasonKindDisabled] if no store is configured. [Snapshots.Wait] documents progress.
 func (s *Snapshots) Stored(ctx context.Context, namespace, name string, progress func(written, total int64)) (*v1alpha1.MountSnapshot, error) {
 	notFound := &MountError{Reason: v1alpha1.ReasonSnapshotNotFound, Message: fmt.Sprintf("there is no snapshot %s in the namespace %s", name, namespace)}
 	snapshot, err := s.getAndWait(ctx, namespace, name, progress)

@@ -24,7 +24,7 @@ const (
 	// DefaultUser and DefaultGroup are the IDs of jovyan, the user of Jupyter's images.
 	DefaultUser  = 1000
 	DefaultGroup = 100
-	// DefaultBlockerImage has a shell and an ip command that supports blackhole routes.
+	// DefaultBlockerImage provides a shell and an ip command that supports blackhole routes.
 	DefaultBlockerImage = "busybox:1.37"
 	// MetadataAddress is the address of the cloud metadata service, which serves the node's
 	// credentials.
@@ -38,10 +38,10 @@ const (
 	tokenSeconds = 3600 // kubelet renews the token before it expires
 )
 
-// Runtime describes a pooled Pod for [PodTemplate]. Only Image is required. What mounts do not depend on, such as
-// labels, a node selector or tolerations, has no field: set it in the template.
+// Runtime describes a pooled Pod for [PodTemplate]. Only Image is required. Set anything that mounts do not depend on,
+// such as labels, a node selector or tolerations, in the returned template.
 type Runtime struct {
-	// Image, Command, Args and Env are those of the runtime container.
+	// Image, Command, Args and Env configure the runtime container.
 	Image   string
 	Command []string
 	Args    []string
@@ -72,21 +72,21 @@ type Runtime struct {
 	// BlockerImage is the image of the init container that blocks MetadataAddress;
 	// empty means DefaultBlockerImage.
 	BlockerImage string
-	// AllowMetadataAccess omits that init container, so that the Pod has no privileged container.
-	// Use it if the cluster's network blocks the address, or outside a cloud.
+	// AllowMetadataAccess omits the init container that blocks MetadataAddress, so that the Pod has no privileged
+	// container. Use it if the cluster's network blocks the address, or outside a cloud.
 	AllowMetadataAccess bool
 
 	// NodeMountsImage is the image of the init container that runs `node-mounts-sandbox wait`, so that
 	// no container starts before the node's agent has prepared the volume; empty means
 	// DefaultNodeMountsImage.
 	NodeMountsImage string
-	// SkipWait omits that init container. A Pod that starts before its node's agent may then be unable
-	// to receive mounts: see grant.CodeVolumeNotEmpty and grant.CodeStartedEarly.
+	// SkipWait omits the init container that waits for the node's agent. A Pod that starts before its node's agent may
+	// then be unable to receive mounts: see grant.CodeVolumeNotEmpty and grant.CodeStartedEarly.
 	SkipWait bool
 	// StartAfter lists targets that must be mounted before Command starts. The Pod is ready meanwhile.
 	StartAfter []string
-	// EnvFromTargets lists further such targets, of grant.KindSecret. Their keys become environment
-	// variables of Command.
+	// EnvFromTargets lists targets of grant.KindSecret that must be mounted before Command starts. Their keys become
+	// environment variables of Command.
 	EnvFromTargets []string
 	// Home is the container's $HOME; empty means the image's. If it is beneath MountPath, as with
 	// "/home/jovyan" and "/home", it is a mount: Command starts there, once it is mounted.

@@ -13,8 +13,8 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
-// Unmount removes the mounts at targets from a binding, or all if there are none, and waits until they are unmounted
-// and the final saves of their workspaces are stored. It then deletes the binding, unless that has other mounts.
+// Unmount removes the mounts at targets from a binding, or all mounts if no target is given. It waits until they are
+// unmounted and the final saves of their workspaces are stored. It then deletes the binding if no mounts remain.
 // Writable copies keep their changes.
 //
 // If a process still uses a mount, the error is a [*MountError] with [v1alpha1.ReasonHeld], and the binding stays.
@@ -37,8 +37,9 @@ func (c *MountBindings) Unmount(ctx context.Context, o *v1alpha1.MountBinding, t
 	return c.DeleteIfEmpty(ctx, unmounted)
 }
 
-// Clear removes the mounts at targets from a binding, or all if there are none, and does not wait. The controller
-// revokes them at once, whereas it keeps those of a deleted binding for a moment, in case that is being replaced.
+// Clear removes the mounts at targets from a binding, or all mounts if no target is given, and does not wait. The
+// controller revokes cleared mounts immediately. Deleting the binding is slower, because the controller briefly waits
+// for a replacement.
 func (c *MountBindings) Clear(ctx context.Context, o *v1alpha1.MountBinding, targets ...string) (*v1alpha1.MountBinding, error) {
 	return retryRaces(ctx, func() (*v1alpha1.MountBinding, error) {
 		current, err := c.reread(ctx, o)
@@ -77,8 +78,9 @@ func isSelected(targets []string, target string) bool {
 	return len(targets) == 0 || slices.Contains(targets, target)
 }
 
-// WaitUnmounted is the wait of [MountBindings.Unmount], for the result of [MountBindings.Clear] with the same targets.
-// It always returns the last version of the binding.
+// WaitUnmounted waits until the targets that [MountBindings.Clear] removed are unmounted, and the final saves of their
+// workspaces are stored. Pass the result of Clear and the same targets. It always returns the last version of the
+// binding.
 func (c *MountBindings) WaitUnmounted(ctx context.Context, o *v1alpha1.MountBinding, targets ...string) (*v1alpha1.MountBinding, error) {
 	last, err := waitFor(ctx, c.api, bindingsResource, o, func(o *v1alpha1.MountBinding) (bool, error) { return unmountOutcome(o, targets) })
 	if apierrors.IsNotFound(err) {
@@ -138,8 +140,8 @@ func (c *MountBindings) Delete(ctx context.Context, o *v1alpha1.MountBinding) er
 	return remove(ctx, c.api, bindingsResource, o, metav1.NewPreconditionDeleteOptions(string(o.UID)))
 }
 
-// DeleteIfEmpty is [MountBindings.Delete], but keeps a binding that has mounts, even if another client has only just
-// added them.
+// DeleteIfEmpty deletes a binding whose spec lists no mounts or attachments. The check is atomic, so a mount that
+// another client adds concurrently keeps the binding.
 func (c *MountBindings) DeleteIfEmpty(ctx context.Context, o *v1alpha1.MountBinding) error {
 	_, err := retryRaces(ctx, func() (*v1alpha1.MountBinding, error) {
 		current, err := c.reread(ctx, o)
@@ -158,7 +160,7 @@ func (c *MountBindings) DeleteIfEmpty(ctx context.Context, o *v1alpha1.MountBind
 }
 
 // Discard deletes the changes in writable copies, by the IDs in a binding's status, and waits until they are gone. o
-// only provides the Pods and the user, and need not exist. A copy that is mounted starts afresh. One that is already
+// only provides the Pods and the user, and need not exist. A copy that is mounted starts afresh. A copy that is already
 // gone is ignored, so the call can be repeated. After a timeout, the request stays in a binding of its own.
 func (c *MountBindings) Discard(ctx context.Context, o *v1alpha1.MountBinding, ids ...string) error {
 	request, err := c.Apply(ctx, &v1alpha1.MountBinding{
@@ -180,8 +182,9 @@ func (c *MountBindings) Discard(ctx context.Context, o *v1alpha1.MountBinding, i
 	return c.Delete(ctx, request)
 }
 
-// Reset discards the copy that the status of o has at target, and waits for the new one like [MountBindings.Wait]. The
-// error wraps [ErrNoCopy] if there is none, or if o selects several Pods. It is [ErrWorkspace] for a workspace.
+// Reset discards the writable copy that o mounts at target, and waits until a fresh copy is mounted. The error wraps
+// [ErrNoCopy] if the status of o lists no copy there, or if o selects several Pods. It wraps [ErrWorkspace] if the
+// target is a workspace.
 func (c *MountBindings) Reset(ctx context.Context, o *v1alpha1.MountBinding, target string) (*v1alpha1.MountBinding, error) {
 	if m, _ := mountAt(o, target); m.Workspace != nil {
 		return o, fmt.Errorf("%s %w", target, ErrWorkspace)

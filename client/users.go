@@ -31,10 +31,10 @@ var errNoUserName = errors.New("the user's name is empty")
 // User is the owner of objects. An author and a service's user with the same name are different users.
 type User struct {
 	Name string
-	// IsAuthor is true if Name is that of spec.author, and false if it is the spec.user that a service has set.
+	// IsAuthor is true if Name comes from spec.author, and false if it is the spec.user that a service has set.
 	IsAuthor bool
-	// Policy selects the objects under one MountPolicy, or under all if it is "". A service sets its own, because
-	// another service may have a different user with the same name.
+	// Policy selects the objects under one MountPolicy, or under all if it is "". A service should set its own policy,
+	// because another service may have a different user with the same name.
 	Policy string
 }
 
@@ -46,9 +46,9 @@ func (u User) Owns(a v1alpha1.Access) bool {
 	return isSameUser && hasPolicy
 }
 
-// ObjectName returns the name of the Workspace or MountSnapshot that a service's user calls name, which no other user
-// can take. The mounts and calls of this package take the names of objects, so pass each of a user's names through it.
-// For an author, or without a user, it returns name.
+// ObjectName converts a name that a service's user chose to the name of the Workspace or MountSnapshot object. Two
+// users never get the same object name. This package's mounts and calls take object names, so convert every name that
+// comes from a user. If a names an author or no user, ObjectName returns name unchanged.
 func ObjectName(a v1alpha1.Access, name string) string {
 	if a.Author != nil {
 		return name
@@ -56,7 +56,7 @@ func ObjectName(a v1alpha1.Access, name string) string {
 	return objectname.Prefix(a.PolicyName(), a.User) + name
 }
 
-// PlainName is the inverse of [ObjectName], for showing a name to its user.
+// PlainName removes the user prefix that [ObjectName] added, and returns the name that the user chose.
 func PlainName(object string) string { return objectname.Plain(object) }
 
 func (u User) selector() fields.Selector {
@@ -66,12 +66,13 @@ func (u User) selector() fields.Selector {
 	return fields.SelectorFromSet(fields.Set{"spec.user": u.Name, "spec.author.name": ""})
 }
 
-// List returns the workspaces of all users in a namespace, or with "" in all namespaces.
+// List returns the workspaces of all users in a namespace. The namespace "" means all namespaces.
 func (c *Workspaces) List(ctx context.Context, namespace string) ([]v1alpha1.Workspace, error) {
 	return list[v1alpha1.Workspace](ctx, c.api.Get(), workspacesResource, namespace)
 }
 
-// ListOf is [Workspaces.List] for one user. It is one request, which the API server filters.
+// ListOf returns one user's workspaces in a namespace, with one request that the API server filters. The namespace ""
+// means all namespaces.
 func (c *Workspaces) ListOf(ctx context.Context, namespace string, user User) ([]v1alpha1.Workspace, error) {
 	if user.Name == "" {
 		return nil, errNoUserName
@@ -115,7 +116,7 @@ func (o Objects) Len() int {
 	return len(o.Sandboxes) + len(o.Bindings) + len(o.Workspaces) + len(o.Snapshots) + len(o.Retained)
 }
 
-// Of returns the objects that [Users.Delete] deletes for a user. That omits the retained data of other clusters.
+// Of returns the objects that [Users.Delete] deletes for a user. The result omits the retained data of other clusters.
 // Forks precede the other workspaces.
 func (o Objects) Of(user User) Objects {
 	forks := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork != nil })
@@ -140,17 +141,18 @@ func filter[T any](all []T, keep func(*T) bool) (kept []T) {
 	return kept
 }
 
-// Users deletes all that a user has. Its permissions and errors are those of [MountBindings].
+// Users lists and deletes the objects that users own. It needs the ClusterRole node-mounts-user or node-mounts-service.
+// Its errors wrap [ErrNoController], the context's error or an API error, unless stated otherwise.
 type Users struct {
 	// Progress, unless nil, is called every few seconds during the wait for a workspace that a Pod still mounts.
 	Progress func(*v1alpha1.Workspace)
 	api      rest.Interface
 }
 
-// NewUsers returns a client. The REST client may be that of any API group.
+// NewUsers returns a client for users' objects. The REST client may be that of any API group.
 func NewUsers(api rest.Interface) *Users { return &Users{api: api} }
 
-// Objects returns the objects of all users in a namespace, or with "" in all namespaces.
+// Objects returns the objects of all users in a namespace. The namespace "" means all namespaces.
 func (c *Users) Objects(ctx context.Context, namespace string) (Objects, error) {
 	return c.selectObjects(ctx, namespace, userLabel, fields.Everything(), fields.Everything())
 }
@@ -175,10 +177,9 @@ func (c *Users) selectObjects(ctx context.Context, namespace, sandboxes string, 
 	return all, err
 }
 
-// Delete ends a user's sandboxes in a namespace, or with "" in all namespaces, deletes the user's MountBindings,
-// Workspaces and MountSnapshots, and purges their files and the user's retained data. That cannot be undone. It returns
-// once nothing is left, and can be repeated. Secrets and home folders stay, and so do sandboxes if the caller may not
-// list SandboxClaims.
+// Delete permanently deletes a user's sandboxes, MountBindings, Workspaces and MountSnapshots, and purges their files
+// and the user's retained data. The namespace "" means all namespaces. Delete returns once nothing is left, and can be
+// repeated. It does not delete Secrets or home folders. It skips sandboxes if the caller may not list SandboxClaims.
 func (c *Users) Delete(ctx context.Context, namespace string, user User) error {
 	if user.Name == "" {
 		return errNoUserName

@@ -16,24 +16,26 @@ import (
 
 const workspacesResource = "workspaces"
 
-// ErrWorkspace means that a reset or a discard was refused.
+// ErrWorkspace means that a reset or a discard was refused because the mount is a workspace.
 var ErrWorkspace = errors.New("is a workspace, whose changes last until the Workspace is deleted")
 
-// ErrTemporary means that a workspace was not deleted, because its files were to be retained.
+// ErrTemporary means that [Workspaces.DeleteAndRetain] refused a temporary workspace, whose files cannot be retained.
 var ErrTemporary = errors.New("is temporary, so its files cannot be retained")
 
-// Workspaces manages writable copies that outlive their Pods. Its permissions and errors are those of [MountBindings].
+// Workspaces manages writable copies that outlive their Pods. It needs the ClusterRole node-mounts-user or
+// node-mounts-service. Its errors wrap [ErrNoController], the context's error or an API error, unless stated otherwise.
 //
-// To create or continue one, give its mount a [v1alpha1.WorkspaceTemplate], and call [MountBindings.Apply]. To take a
-// snapshot of one or of a checkpoint, set [v1alpha1.MountSnapshotSpec.Workspace]. A service gets the names of its
-// users' workspaces from [ObjectName].
+// To create or resume a workspace, give its mount a [v1alpha1.WorkspaceTemplate], and call [MountBindings.Apply]. To
+// take a snapshot, set [v1alpha1.MountSnapshotSpec.Workspace]. A service gets the names of its users' workspaces from
+// [ObjectName].
 type Workspaces struct {
-	// Progress, unless nil, is called with each version during a wait. A long save or restore has Status.TotalBytes.
+	// Progress, if not nil, is called with each version of the Workspace during a wait. Status.TotalBytes is set during
+	// a long save or restore.
 	Progress func(*v1alpha1.Workspace)
 	api      rest.Interface
 }
 
-// NewWorkspaces returns a client. The REST client may be that of any API group.
+// NewWorkspaces returns a client for Workspaces. The REST client may be that of any API group.
 func NewWorkspaces(api rest.Interface) *Workspaces { return &Workspaces{api: api} }
 
 // Get reads a workspace.
@@ -41,8 +43,8 @@ func (c *Workspaces) Get(ctx context.Context, namespace, name string) (*v1alpha1
 	return send[v1alpha1.Workspace](ctx, c.api.Get().Name(name), workspacesResource, namespace, nil)
 }
 
-// Require is [Workspaces.Get], but its error for a missing workspace is a [*MountError] with
-// [v1alpha1.ReasonWorkspaceNotFound], or that of [Workspaces.CheckStore].
+// Require reads a workspace that must exist. If the workspace is missing or abandoned, the error is a [*MountError]
+// with [v1alpha1.ReasonWorkspaceNotFound], or with [v1alpha1.ReasonKindDisabled] if no store is configured.
 func (c *Workspaces) Require(ctx context.Context, namespace, name string) (*v1alpha1.Workspace, error) {
 	w, err := c.Get(ctx, namespace, name)
 	isAbandoned := err == nil && w.Status.Abandoned
@@ -60,8 +62,8 @@ func (c *Workspaces) update(ctx context.Context, namespace, name string, caller 
 	return c.updateWhen(ctx, namespace, name, caller, func(*v1alpha1.Workspace) bool { return true }, change)
 }
 
-// updateWhen is update for the first version that isFree accepts. Its error wraps errUnconfirmed if the change may have
-// been applied.
+// updateWhen waits until isFree accepts the workspace, and then changes its spec, retrying on conflicts. Its error
+// wraps errUnconfirmed if the change may have been applied.
 func (c *Workspaces) updateWhen(ctx context.Context, namespace, name string, caller *v1alpha1.Author, isFree func(*v1alpha1.Workspace) bool, change func(*v1alpha1.Workspace)) (*v1alpha1.Workspace, error) {
 	return retryRaces(ctx, func() (*v1alpha1.Workspace, error) {
 		w, err := c.Require(ctx, namespace, name)
@@ -81,21 +83,24 @@ func (c *Workspaces) updateWhen(ctx context.Context, namespace, name string, cal
 	})
 }
 
-// TakeOver lets the next Pod continue from the last save, without the later changes of a writer whose node is lost.
-// See [v1alpha1.WorkspaceSpec.Takeover]. caller is as for [Workspaces.Save]. It does not wait.
+// TakeOver releases a workspace whose node is lost. The next Pod resumes from the last save, without that node's
+// unsaved changes. writer is the workspace's Status.Writer; see [v1alpha1.WorkspaceSpec.Takeover]. Pass the result of
+// [WhoAmI] as caller, or nil for a service. TakeOver does not wait.
 func (c *Workspaces) TakeOver(ctx context.Context, namespace, name, writer string, caller *v1alpha1.Author) error {
 	_, err := c.update(ctx, namespace, name, caller, func(w *v1alpha1.Workspace) { w.Spec.Takeover = writer })
 	return err
 }
 
-// AcceptDamage lets the next Pod continue without the files of the damage that the condition Damaged names, such as
-// "damaged-3". caller is as for [Workspaces.Save]. It does not wait.
+// AcceptDamage lets the next Pod resume a workspace without its damaged files. damage is the value that the Damaged
+// condition names, such as "damaged-3". Pass the result of [WhoAmI] as caller, or nil for a service. AcceptDamage does
+// not wait.
 func (c *Workspaces) AcceptDamage(ctx context.Context, namespace, name, damage string, caller *v1alpha1.Author) error {
 	_, err := c.update(ctx, namespace, name, caller, func(w *v1alpha1.Workspace) { w.Spec.AcceptDamage = damage })
 	return err
 }
 
-// Wait watches a workspace until done is true. If ctx ends first, the error has a [*MountError] that says why.
+// Wait watches a workspace until done returns true. If ctx ends first, the error wraps a [*MountError] that describes
+// the workspace's state.
 func (c *Workspaces) Wait(ctx context.Context, namespace, name string, done func(*v1alpha1.Workspace) bool) (*v1alpha1.Workspace, error) {
 	w, err := c.Get(ctx, namespace, name)
 	if err != nil {
@@ -104,7 +109,7 @@ func (c *Workspaces) Wait(ctx context.Context, namespace, name string, done func
 	return c.follow(ctx, w, done)
 }
 
-// follow is Wait for the object w. A later one of the same name is not found.
+// follow watches w until done returns true. A workspace that was recreated under the same name counts as not found.
 func (c *Workspaces) follow(ctx context.Context, w *v1alpha1.Workspace, done func(*v1alpha1.Workspace) bool) (*v1alpha1.Workspace, error) {
 	return waitFor(ctx, c.api, workspacesResource, w, func(w *v1alpha1.Workspace) (bool, error) {
 		if done(w) {
@@ -120,8 +125,8 @@ func (c *Workspaces) follow(ctx context.Context, w *v1alpha1.Workspace, done fun
 	})
 }
 
-// WaitReleased waits until the writer of a mount no longer has its workspace, which follows its final save. It is for a
-// mount without a MountBinding, whose status would report that. If mount.Writer is "", it waits until no save is pending.
+// WaitReleased waits until a mount's writer stores its final save and releases the workspace. Use it when no
+// MountBinding exists to report the final save. If mount.Writer is "", it waits until no save is pending.
 func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v1alpha1.WorkspaceMountStatus) error {
 	_, err := c.Wait(ctx, namespace, mount.Name, func(w *v1alpha1.Workspace) bool {
 		if mount.Writer == "" {
@@ -135,8 +140,9 @@ func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v
 	return err
 }
 
-// Delete deletes a workspace and purges its files, as soon as no Pod has it. That cannot be undone. It does not wait.
-// While the workspace has forks, the error is a [*MountError] with [v1alpha1.ReasonCheckpointPinned] that names them.
+// Delete deletes a workspace and purges its files, as soon as no Pod mounts it. The purge cannot be undone. Delete does
+// not wait. While the workspace has forks, the error is a [*MountError] with [v1alpha1.ReasonCheckpointPinned] that
+// names them.
 func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace) error {
 	current, err := c.Get(ctx, w.Namespace, w.Name)
 	if err != nil {
@@ -150,7 +156,8 @@ func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace) error {
 	return c.purge(ctx, w)
 }
 
-// purge is Delete without the refusal. The purge of a parent then waits for those of its forks.
+// purge deletes a workspace and requests the purge of its files, even if forks exist. The controller then purges the
+// files after the last fork is purged.
 func (c *Workspaces) purge(ctx context.Context, w *v1alpha1.Workspace) error {
 	return storedObject{w, c.api, workspacesResource}.deleteAndPurge(ctx)
 }
@@ -164,9 +171,9 @@ func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace)
 	return storedObject{w, c.api, workspacesResource}.deleteAndRetain(ctx)
 }
 
-// WorkspaceProblem returns a [*MountError] if the saves of w fail or are overdue, joined with one of
-// [v1alpha1.ReasonChangesLost] from a takeover until that loss is accepted in its Spec.AcceptLoss, and one of
-// [v1alpha1.ReasonDamaged] while some of its stored data cannot be read.
+// WorkspaceProblem returns nil for a healthy workspace. Otherwise the error joins one [*MountError] for each problem:
+// saves that fail or are overdue, a loss that Spec.AcceptLoss does not list yet ([v1alpha1.ReasonChangesLost]), and
+// stored data that cannot be read ([v1alpha1.ReasonDamaged]).
 func WorkspaceProblem(w *v1alpha1.Workspace) error {
 	return errors.Join(
 		problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse),

@@ -13,9 +13,9 @@ const MaxCopies = 64
 // maxBase is the maximum length of Copy.Base in bytes.
 const maxBase = 128
 
-// Copy is a writable copy that the agent keeps for a Pod: the changes of an entry with the mode [CopyOnWrite].
-// It is identified by its target, its base and its user, and exists until it is discarded or the Pod ends. A
-// target can have several, of which at most one is mounted.
+// Copy is a writable copy that the agent keeps for a Pod: the changes of an entry with the mode [CopyOnWrite]. It is
+// identified by its target, its base and its user, and exists until it is discarded or the Pod ends. Several copies can
+// share a target, but at most one of them is mounted.
 type Copy struct {
 	ID      string `json:"id"` // random; never used for another copy
 	Target  string `json:"target"`
@@ -25,7 +25,8 @@ type Copy struct {
 	Mounted bool   `json:"mounted"`
 	// SnapshotID is the status.storeID of the MountSnapshot that the copy started from, or "".
 	SnapshotID string `json:"snapshot_id,omitempty"`
-	// Workspace is Mount.Workspace. Such a copy cannot be discarded, and exists until its final save is stored.
+	// Workspace is "NAME@ID" of the Workspace that the copy belongs to, or "". Such a copy cannot be discarded, and
+	// exists until its final save is stored.
 	Workspace string `json:"workspace,omitempty"`
 	// Key is the [Mount.CopyKey] of the entry that mounted it last.
 	Key string `json:"key,omitempty"`
@@ -33,7 +34,7 @@ type Copy struct {
 	Loss Loss `json:"changes_lost,omitzero"`
 }
 
-// CopyKey returns a digest of the fields that select a writable copy. Entries with the same one get the same copy.
+// CopyKey returns a digest of the fields that select a writable copy. Entries with the same key get the same copy.
 func (m Mount) CopyKey() string {
 	fields := []string{m.Target, m.User, string(m.Kind), m.Source, m.Base().Revision, m.Snapshot + m.Workspace}
 	digest := sha256.Sum256(fmt.Appendf(nil, "%q", fields))
@@ -70,7 +71,7 @@ func (c Copy) Discard() Discard { return Discard{ID: c.ID, User: c.User} }
 // Discards is the content of the annotation Names.Discards.
 type Discards []Discard
 
-// DecodeDiscards parses the annotation. It returns no discards if that is malformed.
+// DecodeDiscards parses the annotation. It returns no discards if the annotation is malformed.
 func DecodeDiscards(annotation string) Discards {
 	var all Discards
 	if json.Unmarshal([]byte(annotation), &all) != nil {

@@ -10,9 +10,8 @@ import (
 
 // Set is a decoded grant annotation.
 type Set struct {
-	// Hash is the hash that the status for this set must carry: the annotation's own if that has 1
-	// to 128 printable characters, and otherwise the hash of Mounts. It is "" if the annotation
-	// could not be parsed.
+	// Hash is the hash that the status for this set must carry: the hash in the annotation if it consists of 1 to 128
+	// printable characters, and otherwise the hash of Mounts. It is "" if the annotation could not be parsed.
 	Hash string
 	// Mounts are the valid entries, sorted by target. Targets are unique.
 	Mounts []Mount
@@ -34,7 +33,7 @@ func Decode(annotation string) Set {
 	return set
 }
 
-// decode is like Decode, but also returns the raw entries unless the set is invalid.
+// decode parses a grant annotation. It also returns the raw entries, unless the set is invalid.
 func decode(annotation string) (Set, [][]byte) {
 	if len(annotation) > MaxAnnotationBytes {
 		return unreadable(fmt.Sprintf("the annotation is larger than %d bytes: grant fewer mounts", MaxAnnotationBytes)), nil

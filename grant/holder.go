@@ -50,7 +50,8 @@ func imageSource(text string) (cleaned, problem string) {
 	return text, ""
 }
 
-// ImageDigest returns "sha256:HEX" of an image reference, or "" if it has none or is invalid.
+// ImageDigest returns the digest in an image reference as "sha256:HEX", or "" if the reference is invalid or names no
+// digest.
 func ImageDigest(reference string) string {
 	if match := imageReference.FindStringSubmatch(reference); match != nil {
 		return match[2]
@@ -66,7 +67,7 @@ func PinImage(reference, digest string) string {
 	return reference + "@" + digest
 }
 
-// SplitImage splits an image reference, or a policy's pattern for one. path has the registry and the segments of the
+// SplitImage splits an image reference, or a policy's pattern for one. path holds the registry and the segments of the
 // repository, completed as containerd does it: "alpine" becomes docker.io, library, alpine. version is "@DIGEST" if
 // there is a digest, and otherwise ":TAG" or "".
 func SplitImage(reference string) (path []string, version string) {

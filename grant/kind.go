@@ -35,8 +35,8 @@ const (
 	DeliveryMaterialize Delivery = "materialize"
 	// DeliveryMemory writes the content to a tmpfs, and keeps it up to date.
 	DeliveryMemory Delivery = "memory"
-	// DeliveryOverlay mounts an overlayfs whose upper directory is on the node's disk. Every mount with
-	// the mode CopyOnWrite has it, whatever its kind.
+	// DeliveryOverlay mounts an overlayfs whose upper directory is on the node's disk. Every mount with the mode
+	// CopyOnWrite uses this delivery, whatever its kind.
 	DeliveryOverlay Delivery = "overlay"
 	// DeliveryHolder bind-mounts a volume that kubelet has mounted for a holder: a small Pod that the
 	// controller creates on the same node.
@@ -47,8 +47,8 @@ const (
 type KindInfo struct {
 	// Kind is the value in the annotations.
 	Kind Kind
-	// Name is what users read and type: the member of a MountBinding's mount that has this kind.
-	// [KindPlain] has no member of its own, and shares the name of [KindSharedFolder].
+	// Name is the name that users see: the field that selects this kind in a MountBinding's mount. [KindPlain] has no
+	// member of its own, and shares the name of [KindSharedFolder].
 	Name     string
 	Delivery Delivery
 
@@ -76,7 +76,7 @@ const sharedVolumeValue = "sharedVolume.claimName"
 // CopyOnWriteValue is the chart value that enables the mode [CopyOnWrite], and with it [KindEmpty].
 const CopyOnWriteValue = "copyOnWrite.enabled"
 
-// StoreValues names the chart values of which one gives a release the store for its workspaces and snapshots.
+// StoreValues names the two chart values that can configure the store for workspaces and snapshots.
 const StoreValues = "store.url or " + sharedVolumeValue
 
 // Kinds returns a description of every Kind. The caller owns the returned slice.

@@ -37,7 +37,8 @@ type Mount struct {
 	// the Secret to read in place of Source, such as a copy of it.
 	Secret string
 	// SecretVersion is an opaque version of the content of a KindSecret, or "". When it changes, the agent updates the
-	// files at once, and not only at its next resync. It has at most 128 printable ASCII characters, and is not hashed.
+	// files at once, and not only at its next resync. It is limited to 128 printable ASCII characters, and is not
+	// hashed.
 	SecretVersion string
 	// Owner is "UID:GID" in decimal, or "" for the user and group that the Pod runs as. It owns a home
 	// folder that the grant creates, and the files of a bucket, a bridge, a Secret or a copy.
@@ -50,8 +51,8 @@ type Mount struct {
 	User string
 
 	// Request groups the entries that an application needs together: node-mounts-sandbox does not proceed on one of
-	// them until all are mounted. The entries without a Request are one such group, so give an optional mount a
-	// Request of its own. It has at most 512 printable ASCII characters, and is not hashed.
+	// them until all are mounted. The entries without a Request are one such group, so give an optional mount a Request
+	// of its own. A Request is limited to 512 printable ASCII characters, and is not hashed.
 	Request string
 	// Missing marks the Request as incomplete. It is the target of one of its mounts that the writer has refused or
 	// cannot grant yet, or "". The entry is mounted regardless. Missing is not hashed.
@@ -76,8 +77,9 @@ type Mount struct {
 	// Takeover accepts a loss of changes, or is "". It is the ID of the [Copy] that has not released the workspace, or
 	// the name of damage in the store, whose files are then left out. Changing it or SaveInterval remounts nothing.
 	Takeover string
-	// MinRecord is the highest record that the workspace is known to have had in the store, or 0. If the agent finds an
-	// older one, it reports a [Loss]. Changing it remounts nothing. It is a string of digits in JSON.
+	// MinRecord is the highest record number that is known to have been stored for the workspace, or 0. If the store's
+	// newest record is older, the agent reports a [Loss]. Changing MinRecord remounts nothing. It is a string of digits
+	// in JSON.
 	MinRecord int64
 
 	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"

@@ -10,8 +10,8 @@ import (
 // ObjectRef identifies the content of a MountSnapshot or a Workspace in the Pod's namespace.
 type ObjectRef struct {
 	Name string
-	// ID is the object's status.storeID, which names its directory in the store. It is not the object's UID: a
-	// later object that adopts the directory has the same ID.
+	// ID is the object's status.storeID, which names its directory in the store. It is not the object's UID: a later
+	// object that adopts the directory keeps the same ID.
 	ID string
 	// Digest is the MountSnapshot's status.digest, against which the node verifies the content. If it is "", a copy
 	// trusts everyone who can write to the store.
@@ -57,9 +57,9 @@ func (m Mount) Base() Base {
 	return base
 }
 
-// SameContent reports whether both bases have the same files. A commit has them under any URL, and the digest
-// of an image under any name. An image without a digest matches every image, because only the agent learns what
-// its tag resolves to. The agent's own bases, such as that of a snapshot, always have a digest.
+// SameContent reports whether both bases contain the same files. It compares commits regardless of their URL, and image
+// digests regardless of their repository. An image without a digest matches every image, because only the agent learns
+// what a tag resolves to. Image bases that the agent reports always include a digest.
 func (b Base) SameContent(other Base) bool {
 	if b.Kind == KindImage && other.Kind == KindImage {
 		own := ImageDigest(b.Source)
@@ -96,8 +96,8 @@ func encodeUnlessEmpty[T SaveRequests | WorkspaceReports | Discards](m T) *strin
 }
 
 // StoreFactor is how many times its size a workspace can take in the store, besides its base and its history's budget:
-// once for its newest checkpoint, and twice for a save whose files change meanwhile. A MountPolicy's limits.stored is
-// charged all of that.
+// once for its newest checkpoint, and twice for a save whose files change meanwhile. The full amount counts against a
+// MountPolicy's limits.stored.
 const StoreFactor = 3
 
 // DefaultHistoryFactor is the default budget of a workspace's history, as a multiple of its size.
@@ -113,5 +113,5 @@ func HistoryBudget(size, configured int64) int64 {
 }
 
 // NodeDiskFactor is how many times its size a writable copy can take on its node, besides its base: once for its files,
-// and once for what a save needs meanwhile. A MountPolicy's limits.nodeDisk is charged that much.
+// and once for the temporary files of a save. The full amount counts against a MountPolicy's limits.nodeDisk.
 const NodeDiskFactor = 2

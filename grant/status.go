@@ -47,8 +47,8 @@ type Status struct {
 	// show whether the status is stale. It is empty if nothing is mounted. At most four are
 	// encoded.
 	Containers []string
-	// Copies are all writable copies of the Pod, mounted or not, sorted by target and ID. A Pod that has copies
-	// has a status even without a grant annotation; its Hash is then "".
+	// Copies are all writable copies of the Pod, mounted or not, sorted by target and ID. While copies exist, the agent
+	// reports a status even without a grant annotation; its Hash is then "".
 	Copies []Copy
 }
 

@@ -84,7 +84,7 @@ func validTarget(s string) bool {
 	})
 }
 
-// Overlap reports whether two targets are equal or nested. A Pod cannot have both.
+// Overlap reports whether two targets are equal or nested. A Pod cannot mount both.
 func Overlap(a, b string) bool {
 	return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b+"/", a+"/")
 }
