@@ -1,6 +1,7 @@
 """Mount folders into running Kubernetes Pods and sandboxes.
 
-`Client` blocks, and `node_mounts.aio.AsyncClient` has the same methods for asyncio.
+`Client` is the blocking client, and `node_mounts.aio.AsyncClient` offers the same methods for asyncio. To create
+agent-sandbox sandboxes with mounts, use `node_mounts.sandboxes`.
 """
 
 from ._errors import (

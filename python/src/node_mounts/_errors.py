@@ -6,7 +6,11 @@ from ._reasons import REMEDIES, Reason
 
 
 class NodeMountsError(Exception):
-    """The base of this package's exceptions. Programs act on the class or `reason`; the texts are for people."""
+    """The base class of this package's exceptions.
+
+    Programs should test the exception's class or its `reason`, such as "PolicyDenied". `message` and `remedy` are
+    human-readable texts that describe what happened and what to do. `target` names the affected mount, if any.
+    """
 
     def __init__(self, reason: Reason, message: str, remedy: str, target: str | None = None) -> None:
         message = plain_text(message)
@@ -22,9 +26,10 @@ class NodeMountsError(Exception):
 
 
 class InvalidArgumentError(NodeMountsError, ValueError):
-    """An argument is invalid, so nothing was changed. `argument` is its name, if one alone is wrong."""
+    """An argument is invalid, so nothing was changed."""
 
     argument: str | None = None
+    """The name of the invalid argument, or `None` if no single argument is at fault."""
 
 
 class GitError(NodeMountsError):
@@ -36,19 +41,19 @@ class MountError(NodeMountsError):
 
 
 class PolicyDeniedError(MountError):
-    """The MountPolicy does not allow it."""
+    """The MountPolicy does not allow the request."""
 
 
 class TargetTakenError(MountError):
-    """Another mount has the target."""
+    """Another mount already uses the target, or a path that overlaps the target."""
 
 
 class SnapshotNotFoundError(MountError):
-    """The namespace has no snapshot of that name."""
+    """No snapshot with the given name exists in the namespace."""
 
 
 class CheckpointNotFoundError(MountError):
-    """The workspace does not keep that checkpoint. The message names the nearest ones."""
+    """The checkpoint is not in the workspace's history. The message names the nearest checkpoints."""
 
 
 class CheckpointPinnedError(MountError):
@@ -56,7 +61,7 @@ class CheckpointPinnedError(MountError):
 
 
 class WorkspaceRequiredError(MountError):
-    """The mount is not stored, so it has no checkpoints, diff, snapshot or fork."""
+    """The call needs a workspace. Other mounts do not support checkpoints, diffs, snapshots, forks or sleep."""
 
 
 class WorkspaceBusyError(MountError):
@@ -76,14 +81,15 @@ class HeldError(MountError):
 
 
 class WaitTimeoutError(NodeMountsError):
-    """There was no result in time, and the work continues. `reason` is what it waits for, such as NoPods.
+    """The call timed out, but the operation continues in the cluster.
 
-    Only a rewind is canceled instead. If that is confirmed, the reason is RequestCanceled.
+    `reason` names what the call was waiting for, such as NoPods. Only a rewind or a promotion is canceled on timeout.
+    If the cancellation is confirmed, the reason is RequestCanceled.
     """
 
 
 class ApiError(NodeMountsError):
-    """A request to the API server failed. `reason` is the server's, such as Forbidden, or else Unavailable."""
+    """A Kubernetes API request failed. `reason` is the server's reason, such as Forbidden, or else Unavailable."""
 
     causes: Sequence[dict[str, Any]] = ()  # the API server's details.causes
 
@@ -94,7 +100,11 @@ class ApiError(NodeMountsError):
 
 
 class WorkspaceWarning(UserWarning):
-    """The call has succeeded, but changes or checkpoints are lost, saves fail, or a diff includes a pull."""
+    """Warns that a call succeeded, but the workspace needs attention.
+
+    `reason` identifies the problem: changes or checkpoints were lost, saves are failing, or a diff includes changes
+    that were pulled from upstream.
+    """
 
     def __init__(self, problem: NodeMountsError) -> None:
         super().__init__(problem)

@@ -36,19 +36,25 @@ _TEMPLATE_ARGUMENTS = {
 
 @dataclass(frozen=True)
 class Mount:
-    """One directory to mount: the base of Home, Git, Empty and the other sources.
+    """One directory to mount. This is the base class of `Home`, `Git`, `Workspace` and the other sources.
 
-    Paths and names may have the variables $(user), $(namespace) and $(metadata.labels['KEY']).
+    Paths and names in a source may contain the variables `$(user)`, `$(namespace)` and `$(metadata.labels['KEY'])`. The
+    names of workspaces and snapshots may not.
     """
 
     _member: ClassVar[str] = ""  # the source's field in spec.mounts
 
     target: str
-    """The path beneath the Pod's gateway volume: one to three names, as in models/nlp/bert."""
+    """Where the mount appears, relative to the Pod's gateway volume: one to three segments, as in models/nlp/bert."""
     _: KW_ONLY
     read_only: bool | None = None
-    """Defaults to true for SharedFolder, Git, Image and Secret, and to false for the others and writable copies."""
+    """Forbids writes.
+
+    Defaults to true for `SharedFolder`, `Git`, `Image` and `Secret`, and to false for other sources and for writable
+    copies.
+    """
     allow_exec: bool | None = None
+    """Whether files in the mount may be executed. Defaults to true."""
     owner: str | None = None
     """The "uid:gid" of new files. Defaults to the Pod's user."""
 
@@ -59,7 +65,7 @@ class Mount:
             raise invalid_argument("target", f"the target must be a string, not {type(self.target).__name__}")
 
     def to_dict(self) -> Json:
-        """Returns the entry of a MountBinding's spec.mounts."""
+        """Returns the mount as an entry of a MountBinding's `spec.mounts`."""
         source = {_camel_case(name): value for name, value in vars(self).items() if value is not None}
         entry: Json = {key: source.pop(key) for key in ("target", "readOnly", "allowExec", "owner") if key in source}
         copy_on_write = source.pop("copyOnWrite", False)
@@ -74,13 +80,13 @@ class Mount:
 @dataclass(frozen=True, kw_only=True)
 class _Sized(Mount):
     size: str | int | None = None
-    """The limit of a writable copy's changes, such as "1.5Gi", or in bytes. The default fits the policy."""
+    """The space for a writable copy's changes, such as "1.5Gi" or a number of bytes. The default fits the policy."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class _Copyable(_Sized):
     copy_on_write: bool = False
-    """Mounts a private, writable copy. A `size` implies it."""
+    """Mounts a private, writable copy of the source. Setting `size` implies this option."""
 
 
 @dataclass(frozen=True)
@@ -89,6 +95,7 @@ class Home(Mount):
 
     _member = "home"
     path: str
+    """The directory, relative to the shared volume, such as "home/users/$(user)"."""
 
 
 @dataclass(frozen=True)
@@ -97,6 +104,7 @@ class SharedFolder(_Copyable):
 
     _member = "sharedFolder"
     path: str
+    """The directory, relative to the shared volume, such as "datasets/imagenet"."""
 
 
 @dataclass(frozen=True)
@@ -114,18 +122,24 @@ class Git(_Copyable):
 
     _member = "git"
     url: str
+    """The repository's HTTPS or SSH URL, without credentials."""
     ref: str = "HEAD"
-    """A branch, a tag or a full commit ID. Names are resolved by the caller's git, with `token` or its credentials."""
+    """A branch, a tag or a full commit ID. The local `git` resolves names, with `token` or its own credentials."""
     _: KW_ONLY
     branch: str | None = None
     """The branch that a writable copy starts on. Defaults to `ref`, if that is a branch."""
     depth: int | None = None
+    """Limits the history of a writable copy to this many commits. Defaults to the whole history."""
     secret_name: str | None = None
-    """The Secret with which the node fetches."""
+    """The Secret with the credentials that the node uses to fetch the repository."""
     token: str | None = field(default=None, repr=False)
-    """Resolves `ref` in place of the caller's own credentials. It is sent only to the host of `url`, and not stored."""
+    """An access token for resolving `ref`.
+
+    The token is sent only to the host of `url`, and is not stored. The node does not receive it, so `secret_name` is
+    required too.
+    """
     username: str | None = None
-    """Goes with `token`. Defaults to "x-access-token", as in a Secret."""
+    """The user name for `token`. Defaults to "x-access-token"."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -147,6 +161,7 @@ class Git(_Copyable):
             raise invalid_argument("secret_name", "the node does not get the token", self.target, remedy)
 
     def to_dict(self) -> Json:
+        """Returns the mount as an entry of a MountBinding's `spec.mounts`, without `token` and `username`."""
         entry = super().to_dict()
         entry["git"].pop("token", None)
         entry["git"].pop("username", None)
@@ -206,14 +221,14 @@ class Image(_Copyable):
 
 @dataclass(frozen=True)
 class Empty(_Sized):
-    """A writable copy of nothing: a scratch directory."""
+    """An empty scratch directory on the node's disk. Its files are deleted when the Pod ends."""
 
     _member = "empty"
 
 
 @dataclass(frozen=True)
 class SnapshotCopy(_Sized):
-    """A writable copy that starts from the snapshot with this name. Its default size is the snapshot's."""
+    """A writable copy that starts from the snapshot `name`. `size` defaults to the size of the original workspace."""
 
     _member = "snapshot"
     name: str
@@ -223,44 +238,75 @@ class SnapshotCopy(_Sized):
 
 @dataclass(frozen=True)
 class Workspace(_Sized):
-    """A writable copy that outlives its Pod. A call with a base, a size or `temporary` creates it.
+    """A writable directory that is saved to the store, and so outlives its Pod.
 
-    A later call continues it. That needs the same base or none, and applies a larger size. Until the first mount has
-    succeeded, another base corrects it.
+    Mounting creates the workspace if you pass a base (`git`, `image`, `snapshot`, `fork` or `empty`), a `size` or
+    `temporary=True`. To resume the workspace later, mount the same name with the same base or without a base. A larger
+    `size` grows the workspace. The base can be changed only until the first successful mount.
+
+    Raises `InvalidArgumentError` for an invalid name or size, or for more than one base.
     """
 
     _member = "workspace"
     name: str = ""
-    """Each user of a service has their own names. If a temporary one omits it, each sandbox gets a new workspace."""
+    """The workspace's name, which is private to each user of a service.
+
+    A temporary workspace may omit the name. Each sandbox then gets a new workspace.
+    """
     _: KW_ONLY
     git: str | None = None
-    """A repository's URL. The arguments that Git has too are as there, but `ref` is resolved only once."""
+    """The URL of the Git repository to start from."""
     ref: str | None = None
+    """The branch, tag or full commit ID to start from. Defaults to HEAD. Resuming does not resolve it again."""
     branch: str | None = None
+    """The branch that the workspace starts on. Defaults to `ref`, if `ref` is a branch."""
     depth: int | None = None
+    """Limits the Git history to this many commits. Defaults to the whole history."""
     image: str | None = None
+    """The OCI image to start from."""
     snapshot: str | None = None
+    """The name of the snapshot to start from."""
     fork: Checkpoint | None = None
     """Starts from a checkpoint of the same user's workspace, without copying it. A fork is always temporary."""
     empty: bool = False
-    """Starts without files, also without a `size`."""
+    """Starts the workspace without files."""
     temporary: bool = False
-    """Purges it when its sandbox is terminated, when it is deleted, or after `idle_ttl`, by default a day."""
+    """Purges the files when the sandbox is terminated, the workspace is deleted, or `idle_ttl` expires."""
     secret_name: str | None = None
+    """The Secret with the credentials that the node uses to fetch the repository."""
     token: str | None = field(default=None, repr=False)
+    """An access token for resolving `ref`. The node does not receive it, so `secret_name` is required too."""
     username: str | None = None
+    """The user name for `token`. Defaults to "x-access-token"."""
     save_interval: timedelta | None = None
-    """The time between saves while it is mounted. Defaults to five minutes."""
+    """The time between automatic saves while the workspace is mounted. Defaults to five minutes."""
     keep_last: int | None = None
-    """How many of the newest checkpoints are kept, from 1 to 200. Defaults to the earlier setting, or 100."""
+    """How many of the newest checkpoints are kept, from 1 to 200.
+
+    Omitting it keeps the current setting, which is initially 100.
+    """
     keep_hourly: int | None = None
-    """For how many hours with a save one checkpoint is kept, up to 48. Defaults to the earlier setting, or 24."""
+    """Keeps one checkpoint per hour for this many hours with a save, up to 48.
+
+    Omitting it keeps the current setting, which is initially 24.
+    """
     keep_daily: int | None = None
-    """For how many days with a save one checkpoint is kept, up to 30. Defaults to the earlier setting, or 7."""
+    """Keeps one checkpoint per day for this many days with a save, up to 30.
+
+    Omitting it keeps the current setting, which is initially 7.
+    """
     history_budget: str | int | None = None
-    """How much the older checkpoints may add to the store. Defaults to the earlier setting, or four times the size."""
+    """The space that older checkpoints may use in the store, such as "10Gi" or a number of bytes.
+
+    Omitting it keeps the current setting, which is initially four times `size`.
+    """
     idle_ttl: timedelta | None = None
-    """Deletes it once it has been unused for so long. Unless it is temporary, a later call gets its files back."""
+    """Deletes the workspace after it has been unused for this long.
+
+    Omitting `idle_ttl` keeps the current TTL. A temporary workspace defaults to one day, and its files are purged. The
+    files of any other workspace are kept for the retention period, during which creating the workspace again restores
+    them.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -288,11 +334,12 @@ class Workspace(_Sized):
                 raise invalid_argument(argument, f"{size!r} is not a size", self.target) from None
 
     def to_dict(self) -> Json:
+        """Returns the mount as an entry of a MountBinding's `spec.mounts`, including the workspace's template."""
         options = {"target": self.target, "readOnly": self.read_only, "allowExec": self.allow_exec, "owner": self.owner}
         return _present(options) | {"workspace": _present({"name": self.name, "template": self._template() or None})}
 
     def repository(self) -> Git | None:
-        """Returns the base, if that is a repository."""
+        """Returns the workspace's Git base, or `None` if `git` is not set."""
         if self.git is None:
             return None
         return Git(
@@ -376,10 +423,15 @@ def Root(
     temporary: bool = False,
     **options: Any,
 ) -> Mount:
-    """The whole root filesystem of a sandbox, which must be from a pool like examples/root/pool.yaml.
+    """Returns a mount that becomes the whole root filesystem of a sandbox.
 
-    With a `name` or `temporary` it is a Workspace, and takes that class's options. Otherwise it is a copy, which ends
-    with its Pod. It starts from an `image`, or from the `snapshot` of another root. A later call needs only the name.
+    The sandbox must come from a pool like `examples/root/pool.yaml`. The root starts from an `image`, or from a
+    `snapshot` of another root.
+
+    With a `name` or `temporary=True`, the root is a workspace, and `options` are passed to `Workspace`. To resume a
+    named root, pass only its name. Any other root is a writable copy whose changes are deleted when the Pod ends.
+
+    Raises `InvalidArgumentError` if the arguments conflict, or if a new root lacks an image or a snapshot.
     """
     if image is not None and snapshot is not None:
         raise invalid_argument(None, "a root has either an image or a snapshot", ROOT_TARGET)

@@ -11,9 +11,10 @@ _NEEDS_ESCAPE = re.compile(rb"[^a-z0-9.-]|(?<![a-z0-9])[.-]|[.-](?![a-z0-9])")
 
 
 def expand_name(name: str, user: str) -> str:
-    """Returns the object that a name with $(user) means for this user, in a mount and in a MountPolicy alike.
+    """Expands `$(user)` in the name of a Kubernetes object, exactly as mounts and MountPolicies do.
 
-    `expand_name("$(user)-git", "ada@example.org")` is "ada--40example.org-git". Two users never get the same name.
+    `expand_name("$(user)-git", "ada@example.org")` returns `"ada--40example.org-git"`. Two users never get the same
+    name. Raises `InvalidArgumentError` if `user` is empty, or if the result is not a valid object name.
     """
     if not isinstance(user, str) or not user:
         raise invalid_argument("user", "the user must be a string that is not empty")

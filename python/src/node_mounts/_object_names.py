@@ -12,16 +12,21 @@ _PREFIX = "u--"
 
 
 class ObjectName(str):
-    """A workspace's or a snapshot's name as kubectl shows it, such as that of one that a MountPolicy shares.
+    """Marks a string as the Kubernetes name of a workspace or a snapshot, as kubectl shows it.
 
-    In a call with `user`, any other string is one of that user's own names. Never wrap a name that a user has chosen.
+    In a call with `user`, a plain string names one of that user's own workspaces or snapshots. Use `ObjectName` to
+    refer to any other object, such as a snapshot that the MountPolicy shares. Never wrap a name that a user chose,
+    because the user could then name another user's object.
     """
 
     __slots__ = ()
 
 
 def object_name(policy: str, user: str | None, name: str) -> ObjectName:
-    """Returns the name of the Workspace or MountSnapshot that a service's user calls `name`."""
+    """Returns the Kubernetes name of the workspace or snapshot that a service's user calls `name`.
+
+    Raises `InvalidArgumentError` if `user` is empty and `name` is a plain string with the reserved prefix "u--".
+    """
     if isinstance(name, ObjectName):
         return name
     if not user:
@@ -49,7 +54,7 @@ class Names:
         return object_name(self.policy, self.user, name)
 
     def to_plain(self, name: str) -> str:
-        """Is the inverse of `to_object`, and so returns an ObjectName for a name that is not this user's."""
+        """Removes this user's prefix from an object's name. Any other object's name is returned as an ObjectName."""
         prefix = self.to_object("")
         is_own = name.startswith(prefix) if self.user else not name.startswith(_PREFIX)
         return str(name.removeprefix(prefix)) if is_own else ObjectName(name)

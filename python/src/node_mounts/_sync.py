@@ -39,14 +39,28 @@ from ._workspaces import log_progress
 
 
 class Client:
-    """Mounts under one MountPolicy. Threads may share it.
+    """Mounts directories into running Pods, and manages workspaces and snapshots. Threads may share a client.
 
-    Without `api_client`, it uses the Pod's service account, or else the kubeconfig, and their namespace for a plain
-    name. Timeouts are in seconds. `user` is the user that a service with the verb `delegate` acts for; ordinary users
-    omit it. Every call may be repeated, and undoes nothing if it fails or is interrupted. `progress` gets what a
-    call waits for in a workspace; by default, the logger node_mounts does, at the level INFO.
+    The constructor takes these arguments:
 
-    Each `user` has their own names for workspaces and snapshots, so pass it to every call about one. See ObjectName.
+    - `policy` names the MountPolicy that authorizes the calls.
+    - `namespace` applies to names without a namespace. It defaults to the namespace of the service account or
+      kubeconfig, or to "default" if you pass `api_client`.
+    - `api_client` is a Kubernetes client. By default the Pod's service account is used, or else the kubeconfig.
+    - `progress` receives a `Progress` while a call waits for a workspace. By default, progress goes to the logger
+      `node_mounts` at the level INFO.
+
+    The methods share these arguments:
+
+    - `into` and `of` take a `Pod`, a `Claim`, a sandbox object, or the name of a Pod.
+    - Pods, workspaces and snapshots are named as "NAME" or "NAMESPACE/NAME".
+    - `user` is the user that a service acts for, which requires the RBAC verb `delegate` on the policy. Ordinary users
+      omit it. Workspace and snapshot names are private to each `user`, so pass the same `user` to every call.
+    - `timeout` is in seconds.
+
+    Calls raise `InvalidArgumentError` for an invalid argument, `MountError` if the operation fails, `ApiError` if a
+    Kubernetes request fails, and `WaitTimeoutError` after `timeout`. A call that fails or is interrupted undoes
+    nothing, and is safe to repeat.
     """
 
     def __init__(
@@ -63,33 +77,49 @@ class Client:
         self._call = partial(Operations, _Transport(self._api_client), policy, namespace, progress)
 
     def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounted":
-        """Mounts all of `mounts` as one request, and waits. After a failure, correct the call and repeat it."""
+        """Mounts directories into a Pod or a sandbox, and waits until all of them are mounted.
+
+        Use the result as a context manager to unmount at the end of a block.
+
+        Raises `PolicyDeniedError` if the policy does not allow a mount, `TargetTakenError` if a target is in use, and
+        `GitError` if a branch or tag cannot be resolved. After a failure, correct the call and repeat it.
+        """
         return Mounted(*run_blocking(self._call(timeout).mount(into, mounts, user)), self)
 
     def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
-        """Unmounts what this client, the CLI or the Go client put at `targets`, and waits. Copies keep their changes.
+        """Unmounts `targets`, waits for the unmounts, and returns the targets that were found.
 
-        Returns the targets that it found. Without `user`, a service unmounts those of any user that it acts for.
-        For a workspace, it waits until the final save is stored.
+        The mounts may come from this package, the CLI or the Go client. Writable copies keep their changes. For a
+        workspace, the call waits until the final save is stored. If a service omits `user`, the call applies to every
+        user that the service acts for.
+
+        Raises `HeldError` if a process in the Pod still uses a mount.
         """
         return run_blocking(self._call(timeout).unmount(of, targets, user))
 
     def status(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> Status:
-        """Returns the state of a Pod or a sandbox, and of its mounts, without waiting for either."""
+        """Returns the current state of a Pod or a sandbox and its mounts, without waiting for them to be ready."""
         return run_blocking(self._call(timeout).status(of, user))
 
     def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
-        """Returns the user's writable copies: the unmounted ones, and those that a client has mounted."""
+        """Lists the user's writable copies in a Pod: unmounted copies, and copies that a client mounted."""
         return run_blocking(self._call(timeout).copies(of, user))
 
     def discard(
         self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
     ) -> list[Copy]:
-        """Unmounts copies, deletes their changes, and returns them. A target stands for all of its copies."""
+        """Unmounts writable copies, deletes their changes, and returns the discarded copies.
+
+        Pass results of `copies`, or a target to discard every copy at that target. Raises `InvalidArgumentError` if a
+        workspace is mounted at the target.
+        """
         return run_blocking(self._call(timeout).discard(of, copies, user))
 
     def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
-        """Deletes the changes in the copy that is mounted at `target`, and waits for a new copy of the same base."""
+        """Deletes the changes in the writable copy at `target`, and waits for a fresh copy of the same base.
+
+        Raises `MountError` if no copy is mounted there, and `InvalidArgumentError` if the mount is a workspace.
+        """
         run_blocking(self._call(timeout).reset(of, target, user))
 
     def snapshot(
@@ -102,9 +132,12 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        """Saves the workspace at `target`, and copies that checkpoint out. Without `ttl`, it stays until deleted.
+        """Saves the workspace that is mounted at `target`, and copies the checkpoint into a snapshot.
 
-        A snapshot is taken once: repeating a call with a `name` returns the first one, with a warning.
+        The snapshot is deleted after `ttl`. Without `ttl`, it is kept until you delete it. Repeating a call with the
+        same `name` returns the existing snapshot, with a warning.
+
+        Raises `WorkspaceRequiredError` if the mount is not a workspace.
         """
         return run_blocking(self._call(timeout).snapshot(of, target, name, ttl, user))
 
@@ -119,87 +152,106 @@ class Client:
         timeout: float = 600,
         **options: Any,
     ) -> "Mounted":
-        """Mounts a fork of a checkpoint, or of the workspace with this name, which it saves first, and waits.
+        """Creates a fork of a workspace, and mounts the fork into a Pod or a sandbox.
 
-        The fork is a temporary workspace, and `options` are those of Workspace. The result's `workspaces` contains its
-        name. The default target is the parent's last one. Unmounting a fork keeps it: see `delete_workspace`.
+        Pass a `Checkpoint` to fork that state, or a workspace's name to save and fork its current state. `target`
+        defaults to where the original workspace was last mounted. `options` are passed to `Workspace`.
+
+        The fork is a temporary workspace, and its name is in the result's `workspaces`. Unmounting does not delete the
+        fork: call `delete_workspace` when you no longer need it.
         """
         return Mounted(*run_blocking(self._call(timeout).fork(workspace, into, name, target, user, options)), self)
 
     def delete_snapshot(
         self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
     ) -> None:
-        """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its copies are not affected.
+        """Deletes a snapshot, if it exists, and permanently purges its content unless `retain` is true.
 
-        Its content is purged at once. With `retain`, it is retained for some days, as after kubectl delete.
+        With `retain=True`, the content is kept for the retention period, as after `kubectl delete`. Copies that started
+        from the snapshot are not affected.
         """
         run_blocking(self._call(timeout).snapshots.delete(snapshot, user, retain=retain))
 
     def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
     ) -> list[WorkspaceStatus]:
-        """Lists the workspaces of a service's `user`, or of an `author`, with one request.
+        """Lists the workspaces in a namespace.
 
-        Without either, it lists all but those of the services under other policies.
+        Pass `user` to list the workspaces of a service's user, or `author` to list the workspaces that a Kubernetes
+        user created. Without a filter, the result omits only the workspaces of services that use other policies.
         """
         return run_blocking(self._call(timeout).workspaces.find(namespace, user, author))
 
     def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
-        """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME"."""
+        """Returns the status of a workspace. Raises `MountError` if the workspace does not exist."""
         return run_blocking(self._call(timeout).workspaces.status(workspace, user))
 
     def save_workspace(
         self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
     ) -> Checkpoint:
-        """Stores a workspace's changes now, or waits for its final save if its Pod has ended.
+        """Saves a workspace, and returns a checkpoint that contains everything written before the call.
 
-        The result has all that was written before the call. It is the newest checkpoint if nothing has changed, and
-        there is no new `note`: one line of at most 200 bytes.
+        `note` describes the checkpoint in one line of at most 200 bytes. If no file changed and there is no new note,
+        the call returns the newest existing checkpoint. If the Pod has ended, the call waits for the final save.
 
-        The first checkpoint of a workspace with an image or a Git base needs a mount. Until then, the result has the
-        number 0 and no note, and only the calls that read take it.
+        A workspace with an image or Git base must be mounted before its first checkpoint. Until then, the result is
+        checkpoint 0, without a note, which can only be read.
+
+        Raises `MountError` if the save fails.
         """
         return run_blocking(self._call(timeout).history.save(workspace, note, user))
 
     def rewind(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
     ) -> Rewound:
-        """Saves a workspace, gives it the content of a checkpoint, and waits until its Pod, if any, sees that.
+        """Restores a workspace's files to a checkpoint, and waits until its Pod, if any, sees them.
 
-        A rewind to the result's `previous` undoes it. After a timeout or an interrupt, the call cancels the rewind,
-        which takes up to 10 more seconds, and its exception says whether that has succeeded.
+        The current state is saved first. To undo the rewind, rewind to the result's `previous`. After a timeout or an
+        interrupt, the call spends up to 10 more seconds canceling the rewind, and the exception reports whether the
+        cancellation succeeded.
 
-        If a process uses the mount, it raises WorkspaceBusyError. Under gVisor, that process gets I/O errors instead.
+        Raises `CheckpointNotFoundError` if the checkpoint is not in the history, and `WorkspaceBusyError` if a process
+        uses the mount. Under gVisor, the rewind proceeds and the process gets I/O errors instead.
         """
         return run_blocking(self._call(timeout).history.rewind(workspace, checkpoint, user))
 
     def promote(
         self, workspace: str, fork: Checkpoint | str, *, user: str | None = None, timeout: float = 600
     ) -> Rewound:
-        """Replaces a workspace's files with those of one of its forks, which it saves first, or of a fork's checkpoint.
+        """Replaces a workspace's files with the files of one of its forks, without merging.
 
-        Nothing is merged, and the fork stays. A promotion waits, fails and is undone as a `rewind` is.
+        Pass the fork's name to save and promote its current state, or pass a `Checkpoint` of the fork. The fork is not
+        deleted. To undo the promotion, rewind to the result's `previous`.
+
+        Raises `WorkspaceBusyError` if a process uses the mount. `rewind` describes timeouts and gVisor.
         """
         return run_blocking(self._call(timeout).history.promote(workspace, fork, user))
 
     def pin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
     ) -> None:
-        """Keeps a checkpoint until `unpin`. A workspace's pins are at most 16, and must fit its history's budget."""
+        """Protects a checkpoint from pruning until you call `unpin`.
+
+        Raises `LimitExceededError` if the workspace would exceed 16 pins or its history budget, and
+        `CheckpointNotFoundError` if the checkpoint is not in the history.
+        """
         run_blocking(self._call(timeout).history.pin(workspace, checkpoint, user))
 
     def unpin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
     ) -> None:
-        """Removes a checkpoint's pin, if it has one. The checkpoint stays for as long as a fork needs it."""
+        """Removes a checkpoint's pin, if any. The checkpoint is still kept while a fork depends on it."""
         run_blocking(self._call(timeout).history.unpin(workspace, checkpoint, user))
 
     def drop_history(
         self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
     ) -> Remains:
-        """Removes the checkpoints `before` one from the store for good, with the data that only they have.
+        """Permanently deletes older checkpoints, and the data that only they use.
 
-        By default it saves the workspace, and keeps only that checkpoint. Returns what may still have deleted files.
+        `before` is the oldest checkpoint to keep. By default the call saves the workspace, and keeps only that
+        checkpoint. The result lists other places that may still contain the deleted files.
+
+        Raises `CheckpointPinnedError` if a checkpoint to delete is pinned, or a fork depends on it.
         """
         return run_blocking(self._call(timeout).history.drop(workspace, before, user))
 
@@ -214,51 +266,73 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        """Like `snapshot`, for a workspace, mounted or not: as it is, a `checkpoint`, or a `recovered` writer's."""
+        """Copies a state of a workspace into a snapshot. The workspace need not be mounted.
+
+        By default the snapshot contains the current state. Pass `checkpoint` for an earlier state, or `recovered` with
+        an ID from `WorkspaceStatus.recovered` for changes that were recovered from a lost node.
+
+        The snapshot is deleted after `ttl`. Without `ttl`, it is kept until you delete it. Repeating a call with the
+        same `name` returns the existing snapshot, with a warning.
+        """
         return run_blocking(self._call(timeout).snapshots.take(workspace, checkpoint, recovered, name, ttl, user))
 
     def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
-        """Lets the next Pod continue from the last save, without the later changes of a writer whose node is lost."""
+        """Releases a workspace from a lost node. The next Pod resumes without that node's unsaved changes.
+
+        Pass `WorkspaceStatus.writer` as `writer`.
+        """
         run_blocking(self._call(timeout).workspaces.take_over(workspace, writer, user))
 
     def accept_damage(self, workspace: str, damage: str, *, user: str | None = None, timeout: float = 120) -> None:
-        """Lets the next Pod continue without damaged files. `damage` is from the message, such as "damaged-3"."""
+        """Lets the next Pod resume a workspace without its damaged files.
+
+        `damage` is the value that the message in `WorkspaceStatus.damage` names, such as "damaged-3".
+        """
         run_blocking(self._call(timeout).workspaces.accept_damage(workspace, damage, user))
 
     def accept_loss(self, workspace: str, *losses: str, user: str | None = None, timeout: float = 120) -> None:
-        """Clears the warning about lost changes, given the writer or the record that it names. Deletes nothing."""
+        """Acknowledges lost changes, which clears the warning about them and deletes nothing.
+
+        Pass the writer ID or the "record-NUMBER" that the warning names.
+        """
         run_blocking(self._call(timeout).workspaces.accept_loss(workspace, losses, user))
 
     def discard_recovered(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> None:
-        """Deletes what was or will be recovered of these writers' changes."""
+        """Deletes changes that were recovered from lost nodes.
+
+        Pass IDs from `WorkspaceStatus.recovered`. Changes that these writers store later are deleted too.
+        """
         run_blocking(self._call(timeout).workspaces.discard_recovered(workspace, writers, user))
 
     def delete_workspace(
         self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
     ) -> None:
-        """Deletes a workspace, if it exists, and ends the sandbox whose workdir it is. It waits for any other Pod.
+        """Deletes a workspace, if it exists, and permanently purges its files unless `retain` is true.
 
-        Its files are purged at once. With `retain`, they are retained for some days, as after kubectl delete.
-        While it has forks, a purge raises CheckpointPinnedError.
+        A sandbox that uses the workspace as its working directory is terminated. If any other Pod mounts the workspace,
+        the call waits for the unmount. With `retain=True`, the files are kept for the retention period, as after
+        `kubectl delete`.
+
+        Raises `CheckpointPinnedError` if forks still depend on the files to purge.
         """
         run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
 
     def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
-        """Ends the sandboxes of a service's user, deletes their mounts, workspaces and snapshots, and waits.
+        """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 
-        Their files and retained data are purged, which cannot be undone. Secrets and home folders stay. So do Pods that
-        no SandboxClient has claimed for the user, and the objects under any other policy than the client's.
+        The call waits until the files are purged. It does not delete Secrets, home folders, objects under other
+        policies, or Pods that no `SandboxClient` claimed for the user.
         """
         run_blocking(self._call(timeout).users.delete(user, namespace))
 
     def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
     ) -> list[RetainedData]:
-        """Lists the files of deleted workspaces and snapshots that are retained. With `user`, only that user's."""
+        """Lists the retained data of deleted workspaces and snapshots. Pass `user` to list only that user's data."""
         return run_blocking(self._call(timeout).retained.find(namespace, user))
 
     def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
-        """Deletes one of the results of `retained` for ever, and waits."""
+        """Permanently deletes an item that `retained` returned, and waits until the files are gone."""
         run_blocking(self._call(timeout).retained.purge(data))
 
     def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
@@ -275,10 +349,13 @@ class Client:
         user: str | None = None,
         timeout: float = 120,
     ) -> Listing:
-        """Lists a directory of a snapshot or a workspace, "NAME" or "NAMESPACE/NAME", with the files of a Git base.
+        """Lists a directory of a snapshot or a workspace, without a Pod.
 
-        `path` is relative to the mount, and no symlink in it is followed. `checkpoint` is one of a workspace's: by
-        default the newest, and 0 for what it has started from.
+        Pass either `snapshot` or `workspace`. For a workspace, `checkpoint` defaults to the newest checkpoint, and 0
+        selects the state that the workspace started from. `path` is relative to the mount, and symlinks are not
+        followed. The listing includes the files of a Git base, but not the files of an image.
+
+        Raises `MountError` with the reason FileNotFound if the directory does not exist.
         """
         return run_blocking(self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path))
 
@@ -293,7 +370,13 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> bytes:
-        """Like `listdir`, for the content of a regular file. It fails if that has more than `max_bytes`."""
+        """Returns the content of a regular file in a snapshot or a workspace, without a Pod.
+
+        Pass either `snapshot` or `workspace`. For a workspace, `checkpoint` defaults to the newest checkpoint. `path`
+        is relative to the mount, and symlinks are not followed.
+
+        Raises `MountError` if the file does not exist or is larger than `max_bytes`.
+        """
         return run_blocking(self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes))
 
     def diff(
@@ -307,12 +390,13 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> Diff:
-        """Lists the changes in a snapshot or a checkpoint, `since` another one or else since the commit or image.
+        """Lists the changed files in a snapshot, or in a checkpoint of a workspace.
 
-        A fork's changes are by default those since it was forked.
+        `checkpoint` defaults to the newest checkpoint. To include the latest changes of a mounted workspace, call
+        `save_workspace` first. `since` is the checkpoint to compare with. It defaults to the base commit or image, or
+        for a fork to the state that was forked.
 
-        It leaves out .git and new files that the base's .gitignore ignores, unless `ignored` is true. A mounted
-        workspace's changes since its last save are in no checkpoint: call `save_workspace` first.
+        Unless `ignored` is true, the result omits `.git` and new files that the base's `.gitignore` excludes.
         """
         return run_blocking(
             self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored)
@@ -330,9 +414,10 @@ class Client:
         user: str | None = None,
         timeout: float = 1800,
     ) -> PatchSummary:
-        """Writes the changes that `diff` lists as a patch for `git apply`.
+        """Writes the changes in a snapshot or a workspace as a patch for `git apply`.
 
-        A file that `to` names is replaced only on success. After an exception, discard what a stream has received.
+        `to` is a path or a binary stream. A file at that path is replaced only on success. After an exception, discard
+        anything that was written to a stream. `diff` describes the arguments that select the changes.
         """
         export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
         return run_blocking(export.patch(to, ignored=ignored))
@@ -350,16 +435,23 @@ class Client:
         user: str | None = None,
         timeout: float = 1800,
     ) -> str | None:
-        """Like `patch`, for a tar that also has ignored files, or with `path` for one file. Returns a warning, if any.
+        """Writes the added and modified files of a snapshot or a workspace as a tar, and returns any warning.
 
-        `git` includes .git and Git's settings and hooks elsewhere, with which Git runs the sandbox's code.
+        The tar includes files that `.gitignore` excludes. Pass `path` to write the content of one file instead. `diff`
+        describes `checkpoint` and `since`.
+
+        `to` is a path or a binary stream. A file at that path is replaced only on success. After an exception, discard
+        anything that was written to a stream.
+
+        `git=True` also includes `.git`, and Git settings and hooks in other places. Running Git in such an export can
+        execute code from the sandbox.
         """
         return run_blocking(
             self._call(timeout).export(snapshot, workspace, user, checkpoint, since).write(to, path, git)
         )
 
     def close(self) -> None:
-        """Closes the connections, unless the caller passed `api_client`. Mounts stay."""
+        """Closes the client's connections, unless you passed `api_client`. Nothing is unmounted."""
         if self._owns_api_client:
             self._api_client.close()
 
@@ -372,20 +464,27 @@ class Client:
 
 @dataclass(frozen=True)
 class Mounted:
-    """The mounts of one call. As a context manager, it unmounts them at the end of the block, and discards nothing."""
+    """The result of `Client.mount` or `Client.fork`.
+
+    As a context manager, it unmounts the targets at the end of the block. Unmounting does not discard changes.
+    """
 
     targets: tuple[str, ...]
+    """The targets that the call mounted."""
     commits: Mapping[str, str]
     """The commit of each Git mount, by target."""
     workspaces: Mapping[str, str]
     """The name of each workspace, by target."""
     changes_lost: Mapping[str, Loss]
-    """The workspaces that this resume has taken back in time, by target."""
+    """The workspaces that were resumed without their latest changes, by target."""
     _scope: Scope = field(repr=False)
     _client: Client = field(repr=False, compare=False)
 
     def unmount(self, *, timeout: float = 120) -> None:
-        """See `Client.unmount`."""
+        """Unmounts the targets, and waits up to `timeout` seconds for the unmounts and final saves.
+
+        Raises `HeldError` if a process in the Pod still uses a mount.
+        """
         run_blocking(self._client._call(timeout).unmount_in(self._scope, self.targets))
 
     def __enter__(self) -> Self:

@@ -11,7 +11,7 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True)
 class Pod:
-    """The Pod that has this name now. A later Pod of the same name gets no mounts."""
+    """Identifies an existing Pod. A Pod that is later recreated under the same name does not get the mounts."""
 
     name: str
     namespace: str
@@ -33,10 +33,12 @@ class Sandbox(Protocol):
     """A Sandbox or an AsyncSandbox of the package k8s-agent-sandbox."""
 
     @property
-    def claim_name(self) -> str | None: ...
+    def claim_name(self) -> str | None:
+        """The name of the SandboxClaim, or `None` after the sandbox was terminated."""
 
     @property
-    def namespace(self) -> str: ...
+    def namespace(self) -> str:
+        """The namespace of the SandboxClaim."""
 
 
 # A string is a Pod's "NAME" in the client's namespace, or "NAMESPACE/NAME".
@@ -45,35 +47,38 @@ Destination = str | Pod | Claim | Sandbox
 
 @dataclass(frozen=True)
 class Snapshot:
-    """A stored MountSnapshot. It outlives its workspace."""
+    """A named copy of a workspace's checkpoint, stored as a MountSnapshot. A snapshot outlives its workspace."""
 
     name: str
     namespace: str
     size_bytes: int
+    """The snapshot's size in the store."""
     object_name: ObjectName
-    """Its name for kubectl, for a MountPolicy's snapshotNames, and in calls for other users."""
+    """The name to use with kubectl, in a MountPolicy's `snapshotNames`, and in calls for other users."""
 
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """One saved state of a workspace. Unless it is pinned, it is kept until it is thinned out or dropped."""
+    """One saved state of a workspace. Older checkpoints are pruned automatically unless they are pinned."""
 
     workspace: str
     namespace: str
     number: int
-    """Rises with each checkpoint of a workspace, but not always by one. 0 is its base: see save_workspace."""
+    """Increases with each checkpoint, with gaps. The number 0 is the state that the workspace started from."""
     digest: str
-    """Identifies the content. A number can recur after a purge or the restore of a backup."""
+    """Identifies the content. A number alone can be reused after a purge, or after a backup is restored."""
     saved_at: datetime
+    """The time of the save or rewind that created the checkpoint."""
     note: str | None
+    """The note that was passed to the save."""
     added_bytes: int
-    """What its save has added to the store."""
+    """The number of bytes that the checkpoint added to the store."""
     rewound_to: int | None
-    """If a rewind has created it, the number of the checkpoint whose content it has."""
+    """If a rewind created this checkpoint, the number of the checkpoint whose files were restored."""
     promoted_from: str | None = None
-    """If a promotion has created it, the name of the fork whose content it has."""
+    """If promoting a fork created this checkpoint, the name of the fork."""
     pinned: bool = field(default=False, compare=False)
-    """Whether a user's pin kept it at the time of the call."""
+    """Whether the checkpoint was pinned by a user at the time of the call."""
 
 
 @dataclass(frozen=True)
@@ -90,45 +95,48 @@ class Rewound:
     """The result of a rewind or a promotion."""
 
     checkpoint: Checkpoint
-    """The one that the rewind has added."""
+    """The new checkpoint that the rewind added."""
     previous: Checkpoint
-    """The state before the rewind, including what was not saved yet. A rewind to it undoes this one."""
+    """The state before the rewind, including unsaved changes. To undo the rewind, rewind to this checkpoint."""
     stopped: tuple[Process, ...] = ()
-    """The processes that a sandbox's call with `stop_processes` has ended."""
+    """The processes that were terminated because of `stop_processes=True`."""
 
 
 @dataclass(frozen=True)
 class Remains:
-    """What may still have files of a dropped history.
+    """The places that may still contain deleted files after `Client.drop_history`.
 
-    So may backups of the store, retained snapshots, and workspaces and copies that have started from a snapshot.
+    The list is not complete. The files may also be in backups of the store, in retained snapshots, and in workspaces
+    and copies that started from a snapshot.
     """
 
     snapshots: tuple[str, ...]
-    """The names of the workspace's snapshots, for delete_snapshot."""
+    """The names of the workspace's snapshots. Delete them with `Client.delete_snapshot`."""
     recovered: tuple[str, ...]
-    """The writers whose lost changes are stored, for discard_recovered."""
+    """The writer IDs of recovered changes. Delete the changes with `Client.discard_recovered`."""
 
 
 @dataclass(frozen=True)
 class Change:
-    """One difference between two states. The sandbox chooses the paths: print them with repr()."""
+    """One changed path in a `Diff`. Paths come from the sandbox and are untrusted, so print them with `repr()`."""
 
     type: str
     """A (added), M (modified), D (deleted), R (a renamed directory), or ! (changes are omitted, for `reason`)."""
     path: str
-    """That of a directory ends with a slash. Bytes that are not UTF-8 are surrogates, as in os.fsdecode."""
+    """A directory's path ends with a slash. Bytes that are not UTF-8 become surrogates, as in `os.fsdecode`."""
     renamed_from: str | None = None
+    """The previous path of a renamed directory."""
     reason: str | None = None
+    """Why changes were omitted, if `type` is "!"."""
 
 
 class Diff(list[Change]):
-    """The changes, depth-first and sorted by name."""
+    """A list of changes, in depth-first order and sorted by name."""
 
     ignored: int
     """The number of further changes that `ignored=True` would add."""
     warning: str | None
-    """For people, such as that a Pod may have later changes."""
+    """A human-readable warning, for example that the Pod may contain newer changes."""
 
     def __init__(self, changes: Iterable[Change] = (), ignored: int = 0, warning: str | None = None) -> None:
         super().__init__(changes)
@@ -138,36 +146,36 @@ class Diff(list[Change]):
 
 @dataclass(frozen=True)
 class PatchSummary:
-    """What a patch lacks."""
+    """Describes the changes that were left out of a patch."""
 
     ignored: int
     """The number of further changes that `ignored=True` would add."""
     warning: str | None
-    """For people, such as that the patch omits a change that Git cannot apply."""
+    """A human-readable warning, for example that the patch omits a change that Git cannot apply."""
 
 
 @dataclass(frozen=True)
 class Entry:
-    """One name in a directory. The sandbox chooses `name` and `target`: print them with repr()."""
+    """One entry of a directory. `name` and `target` are untrusted, so print them with `repr()`."""
 
     name: str
-    """Bytes that are not UTF-8 are surrogates, as in os.fsdecode."""
+    """The file name. Bytes that are not UTF-8 become surrogates, as in `os.fsdecode`."""
     type: str
-    """file, directory, symlink or other."""
+    """One of "file", "directory", "symlink" and "other"."""
     size_bytes: int
-    """That of a file, and otherwise 0."""
+    """The size of a regular file, or 0 for other types."""
     mode: int
     """The permission bits."""
     modified_at: datetime
     target: str | None
-    """That of a symlink."""
+    """The path that a symlink points to, or `None` for other types."""
 
 
 class Listing(list[Entry]):
     """The entries of a directory, sorted by name."""
 
     warning: str | None
-    """For people, such as that the files of an image are not listed."""
+    """A human-readable warning, for example that the files of an image are not listed."""
 
     def __init__(self, entries: Iterable[Entry] = (), warning: str | None = None) -> None:
         super().__init__(entries)
@@ -185,11 +193,13 @@ Output = str | PathLike[str] | Writable
 
 @dataclass(frozen=True)
 class MountStatus:
-    """One requested mount. docs/reference/reasons.md lists the states and the reasons."""
+    """The state of one requested mount."""
 
     target: str
     state: str
+    """One of "Pending", "Mounted", "Failed", "Skipped" and "Unmounting"."""
     reason: str
+    """The machine-readable cause of the state. docs/reference/reasons.md lists the reasons."""
     message: str
 
 
@@ -200,7 +210,7 @@ class Status:
     pod: str | None
     """The Pod's name, or None while a claim has no Pod."""
     problem: str | None
-    """Explains to people why the Pod is not ready, and what to do."""
+    """A human-readable explanation of why the Pod is not ready, and what to do."""
     mounts: tuple[MountStatus, ...]
 
 
@@ -212,66 +222,73 @@ class Copy:
     target: str
     mounted: bool
     size_bytes: int
-    """The limit of its changes, which is reserved on the node's disk."""
+    """The space for the copy's changes, which is reserved on the node's disk."""
     base: str | None
-    """Describes what an unmounted copy was made of, to people."""
+    """A human-readable description of the source of an unmounted copy."""
 
 
 @dataclass(frozen=True)
 class Loss:
-    """A workspace was resumed without the changes, if any, that were made after a checkpoint."""
+    """Reports that a workspace was resumed from a checkpoint, without any changes made after that checkpoint."""
 
     cause: str
-    """takeover (from a lost node), damage (of a checkpoint), or rollback (the store was restored from a backup)."""
+    """One of "takeover" (a node was lost), "damage" (data was unreadable) and "rollback" (a backup was restored)."""
     saved_at: datetime | None
-    """The time of that checkpoint, or None if the workspace has continued from its base."""
+    """The time of the checkpoint, or `None` if the workspace started again from its base."""
 
 
 @dataclass(frozen=True)
 class WorkspaceStatus:
-    """Who has a workspace, and what is stored."""
+    """The state of a workspace: its owner, the Pod that mounts it, and its stored data."""
 
     name: str
     namespace: str
     user: str | None
-    """Its author, or the user that a service has named."""
+    """The owner: the Kubernetes user who created the workspace, or the user that a service acted for."""
     base: str | None
-    """Describes the base to people."""
+    """A human-readable description of the source that the workspace started from."""
     size_bytes: int
+    """The space that is available for changes to the base."""
     used_bytes: int
-    """At the last save."""
+    """The space that the changes occupied at the last save."""
     saved_at: datetime | None
+    """The time of the last save."""
     last_used_at: datetime | None
-    """When it was last mounted or unmounted, or got a checkpoint. With a `pod`, it is in use now."""
+    """The time of the last mount, unmount or checkpoint. If `pod` is set, the workspace is in use now."""
     idle_ttl: timedelta | None
+    """How long the workspace may be unused before it is deleted."""
     pod: str | None
-    """The Pod that has it, until its final save is stored."""
+    """The Pod that mounts the workspace. It stays set until the Pod's final save is stored."""
     writer: str | None
-    """The ID of that Pod's copy, for take_over."""
+    """The ID of the Pod's writable copy. Pass it to `Client.take_over` if the node is lost."""
     save_error: str | None
     """Why saves fail or are overdue."""
     changes_lost: str | None
-    """What a takeover has lost, until accept_loss accepts that."""
+    """A description of lost changes. It stays set until you call `Client.accept_loss`."""
     damage: str | None
     """Which files cannot be read from the store, and what to do."""
     recovered: tuple[str, ...]
-    """The writers whose lost changes snapshot_workspace can take."""
+    """The writer IDs of changes that were recovered from lost nodes, for `Client.snapshot_workspace`."""
     temporary: bool
-    """Whether deleting it purges its files. Every fork is temporary."""
+    """Whether deleting the workspace always purges its files. Every fork is temporary."""
     parent: str | None
-    """For a fork, the workspace that stores the checkpoint beneath it."""
+    """For a fork, the workspace that stores the checkpoint on which the fork builds."""
     forks: tuple[str, ...]
-    """The workspaces whose parent it is."""
+    """The names of the forks whose parent is this workspace."""
     pinned: tuple[int, ...]
     """The numbers of the checkpoints that a user has pinned."""
     history_budget_bytes: int
+    """The space that older checkpoints may use in the store."""
     dropped_checkpoints: int
     """How many checkpoints were dropped because they did not fit the history's budget."""
 
 
 @dataclass(frozen=True)
 class RetainedData:
-    """The files of a deleted workspace or snapshot. A Workspace with the same name, user and base adopts them."""
+    """The stored files of a deleted workspace or snapshot.
+
+    To get a workspace's files back, mount a `Workspace` with the same name, user and base.
+    """
 
     kind: str
     """Workspace or MountSnapshot."""
@@ -279,11 +296,11 @@ class RetainedData:
     namespace: str
     user: str | None
     base: str | None
-    """Describes the base to people."""
+    """A human-readable description of the source that the workspace or snapshot started from."""
     size_bytes: int
-    """What counts against the user's limit."""
+    """The size that counts against the user's storage limit."""
     purge_at: datetime | None
-    """None if the files stay until they are purged on request."""
+    """When the files will be purged, or `None` if they are kept until a purge is requested."""
     id: str
     object_name: str
     """The name that kubectl showed for the deleted object."""
@@ -291,7 +308,7 @@ class RetainedData:
 
 @dataclass(frozen=True)
 class Progress:
-    """What a call does with a workspace, or waits for. The bytes are 0 except during a long save or restore."""
+    """A progress report about a workspace. The byte counts are 0 except during a long save or restore."""
 
     workspace: str
     reason: str

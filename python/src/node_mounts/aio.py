@@ -1,4 +1,4 @@
-"""The client for asyncio. It needs the extra `async`."""
+"""The client for asyncio. Install `node-mounts[async]` to use it."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from dataclasses import dataclass, field
@@ -37,7 +37,11 @@ __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
 
 
 class AsyncClient:
-    """Like `node_mounts.Client`, which documents the methods. A cancelled call undoes nothing."""
+    """Mounts directories into running Pods, and manages workspaces and snapshots, with asyncio.
+
+    `node_mounts.Client` documents the arguments and exceptions. Timeouts are in seconds. Canceling a call does not undo
+    the changes that the call already made.
+    """
 
     def __init__(
         self,
@@ -52,23 +56,41 @@ class AsyncClient:
         self._call = partial(Operations, self._transport, policy, namespace, progress)
 
     def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounting":
+        """Mounts directories into a Pod or a sandbox, and waits until all of them are mounted.
+
+        See `Client.mount` for details.
+        """
         return Mounting(self._mounted(lambda: self._call(timeout).mount(into, mounts, user)))
 
     async def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
+        """Unmounts `targets`, waits for the unmounts, and returns the targets that were found.
+
+        See `Client.unmount` for details.
+        """
         return await self._call(timeout).unmount(of, targets, user)
 
     async def status(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> Status:
+        """Returns the current state of a Pod or a sandbox and its mounts, without waiting for them to be ready."""
         return await self._call(timeout).status(of, user)
 
     async def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
+        """Lists the user's writable copies in a Pod: unmounted copies, and copies that a client mounted."""
         return await self._call(timeout).copies(of, user)
 
     async def discard(
         self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
     ) -> list[Copy]:
+        """Unmounts writable copies, deletes their changes, and returns the discarded copies.
+
+        See `Client.discard` for details.
+        """
         return await self._call(timeout).discard(of, copies, user)
 
     async def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
+        """Deletes the changes in the writable copy at `target`, and waits for a fresh copy of the same base.
+
+        See `Client.reset` for details.
+        """
         await self._call(timeout).reset(of, target, user)
 
     async def snapshot(
@@ -81,6 +103,10 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
+        """Saves the workspace that is mounted at `target`, and copies the checkpoint into a snapshot.
+
+        See `Client.snapshot` for details.
+        """
         return await self._call(timeout).snapshot(of, target, name, ttl, user)
 
     def fork(
@@ -94,50 +120,84 @@ class AsyncClient:
         timeout: float = 600,
         **options: Any,
     ) -> "Mounting":
+        """Creates a fork of a workspace, and mounts the fork into a Pod or a sandbox.
+
+        See `Client.fork` for details.
+        """
         call = self._call
         return Mounting(self._mounted(lambda: call(timeout).fork(workspace, into, name, target, user, options)))
 
     async def delete_snapshot(
         self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
     ) -> None:
+        """Deletes a snapshot, if it exists, and permanently purges its content unless `retain` is true.
+
+        See `Client.delete_snapshot` for details.
+        """
         await self._call(timeout).snapshots.delete(snapshot, user, retain=retain)
 
     async def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
     ) -> list[WorkspaceStatus]:
+        """Lists the workspaces in a namespace.
+
+        See `Client.workspaces` for details.
+        """
         return await self._call(timeout).workspaces.find(namespace, user, author)
 
     async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
+        """Returns the status of a workspace. Raises `MountError` if the workspace does not exist."""
         return await self._call(timeout).workspaces.status(workspace, user)
 
     async def save_workspace(
         self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
     ) -> Checkpoint:
+        """Saves a workspace, and returns a checkpoint that contains everything written before the call.
+
+        See `Client.save_workspace` for details.
+        """
         return await self._call(timeout).history.save(workspace, note, user)
 
     async def rewind(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
     ) -> Rewound:
+        """Restores a workspace's files to a checkpoint, and waits until its Pod, if any, sees them.
+
+        See `Client.rewind` for details.
+        """
         return await self._call(timeout).history.rewind(workspace, checkpoint, user)
 
     async def promote(
         self, workspace: str, fork: Checkpoint | str, *, user: str | None = None, timeout: float = 600
     ) -> Rewound:
+        """Replaces a workspace's files with the files of one of its forks, without merging.
+
+        See `Client.promote` for details.
+        """
         return await self._call(timeout).history.promote(workspace, fork, user)
 
     async def pin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
     ) -> None:
+        """Protects a checkpoint from pruning until you call `unpin`.
+
+        See `Client.pin` for details.
+        """
         await self._call(timeout).history.pin(workspace, checkpoint, user)
 
     async def unpin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
     ) -> None:
+        """Removes a checkpoint's pin, if any. The checkpoint is still kept while a fork depends on it."""
         await self._call(timeout).history.unpin(workspace, checkpoint, user)
 
     async def drop_history(
         self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
     ) -> Remains:
+        """Permanently deletes older checkpoints, and the data that only they use.
+
+        See `Client.drop_history` for details.
+        """
         return await self._call(timeout).history.drop(workspace, before, user)
 
     async def snapshot_workspace(
@@ -151,41 +211,72 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
+        """Copies a state of a workspace into a snapshot. The workspace need not be mounted.
+
+        See `Client.snapshot_workspace` for details.
+        """
         return await self._call(timeout).snapshots.take(workspace, checkpoint, recovered, name, ttl, user)
 
     async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
+        """Releases a workspace from a lost node. The next Pod resumes without that node's unsaved changes.
+
+        See `Client.take_over` for details.
+        """
         await self._call(timeout).workspaces.take_over(workspace, writer, user)
 
     async def accept_damage(
         self, workspace: str, damage: str, *, user: str | None = None, timeout: float = 120
     ) -> None:
+        """Lets the next Pod resume a workspace without its damaged files.
+
+        See `Client.accept_damage` for details.
+        """
         await self._call(timeout).workspaces.accept_damage(workspace, damage, user)
 
     async def accept_loss(self, workspace: str, *losses: str, user: str | None = None, timeout: float = 120) -> None:
+        """Acknowledges lost changes, which clears the warning about them and deletes nothing.
+
+        See `Client.accept_loss` for details.
+        """
         await self._call(timeout).workspaces.accept_loss(workspace, losses, user)
 
     async def discard_recovered(
         self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120
     ) -> None:
+        """Deletes changes that were recovered from lost nodes.
+
+        See `Client.discard_recovered` for details.
+        """
         await self._call(timeout).workspaces.discard_recovered(workspace, writers, user)
 
     async def delete_workspace(
         self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
     ) -> None:
+        """Deletes a workspace, if it exists, and permanently purges its files unless `retain` is true.
+
+        See `Client.delete_workspace` for details.
+        """
         await self._call(timeout).workspaces.delete(workspace, user, retain=retain)
 
     async def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
+        """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
+
+        See `Client.delete_user` for details.
+        """
         await self._call(timeout).users.delete(user, namespace)
 
     async def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
     ) -> list[RetainedData]:
+        """Lists the retained data of deleted workspaces and snapshots. Pass `user` to list only that user's data."""
         return await self._call(timeout).retained.find(namespace, user)
 
     async def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
+        """Permanently deletes an item that `retained` returned, and waits until the files are gone."""
         await self._call(timeout).retained.purge(data)
 
     async def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+        """Lists the checkpoints that a workspace keeps, oldest first."""
         return await self._call(timeout).export(None, workspace, user).checkpoints()
 
     async def listdir(
@@ -198,6 +289,10 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 120,
     ) -> Listing:
+        """Lists a directory of a snapshot or a workspace, without a Pod.
+
+        See `Client.listdir` for details.
+        """
         return await self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path)
 
     async def read(
@@ -211,6 +306,10 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> bytes:
+        """Returns the content of a regular file in a snapshot or a workspace, without a Pod.
+
+        See `Client.read` for details.
+        """
         return await self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes)
 
     async def diff(
@@ -224,6 +323,10 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Diff:
+        """Lists the changed files in a snapshot, or in a checkpoint of a workspace.
+
+        See `Client.diff` for details.
+        """
         return await self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored)
 
     async def patch(
@@ -238,6 +341,10 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 1800,
     ) -> PatchSummary:
+        """Writes the changes in a snapshot or a workspace as a patch for `git apply`.
+
+        See `Client.patch` for details.
+        """
         export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
         return await export.patch(to, ignored=ignored)
 
@@ -254,9 +361,14 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 1800,
     ) -> str | None:
+        """Writes the added and modified files of a snapshot or a workspace as a tar, and returns any warning.
+
+        See `Client.export` for details.
+        """
         return await self._call(timeout).export(snapshot, workspace, user, checkpoint, since).write(to, path, git)
 
     async def close(self) -> None:
+        """Closes the client's connections, unless you passed `api_client`. Nothing is unmounted."""
         await self._transport.close()
 
     async def __aenter__(self) -> Self:
@@ -272,21 +384,33 @@ class AsyncClient:
 
 @dataclass(frozen=True)
 class AsyncMounted:
-    """Like `node_mounts.Mounted`."""
+    """The result of awaiting `AsyncClient.mount` or `AsyncClient.fork`."""
 
     targets: tuple[str, ...]
+    """The targets that the call mounted."""
     commits: Mapping[str, str]
+    """The commit of each Git mount, by target."""
     workspaces: Mapping[str, str]
+    """The name of each workspace, by target."""
     changes_lost: Mapping[str, Loss]
+    """The workspaces that were resumed without their latest changes, by target."""
     _scope: Scope = field(repr=False)
     _client: AsyncClient = field(repr=False, compare=False)
 
     async def unmount(self, *, timeout: float = 120) -> None:
+        """Unmounts the targets, and waits up to `timeout` seconds for the unmounts and final saves.
+
+        See `Mounted.unmount` for details.
+        """
         await self._client._call(timeout).unmount_in(self._scope, self.targets)
 
 
 class Mounting(Coroutine[Any, Any, AsyncMounted]):
-    """Await it or make it a task to keep the mounts. `async with` unmounts at its end, and discards nothing."""
+    """The coroutine that `AsyncClient.mount` and `AsyncClient.fork` return.
+
+    To keep the mounts, await it or run it as a task. To unmount at the end of a block, use it with `async with`.
+    Unmounting does not discard changes.
+    """
 
     def __init__(self, work: Coroutine[Any, Any, AsyncMounted]) -> None:
         self._work = work
@@ -295,12 +419,15 @@ class Mounting(Coroutine[Any, Any, AsyncMounted]):
         return self._work.__await__()
 
     def send(self, value: Any) -> Any:
+        """Resumes the coroutine. The event loop calls this method."""
         return self._work.send(value)
 
     def throw(self, *args: Any) -> Any:
+        """Raises an exception inside the coroutine. The event loop calls this method."""
         return self._work.throw(*args)
 
     def close(self) -> None:
+        """Closes the coroutine. Nothing is unmounted."""
         self._work.close()
 
     async def __aenter__(self) -> AsyncMounted:

@@ -59,17 +59,22 @@ class UnsupportedTaskError(Exception):
 
 
 class RuntimeRequestError(Exception):
-    """The sandbox has failed. Harbor classifies errors by their names, and never grades a trial after this one."""
+    """The sandbox failed. Harbor recognizes this exception by its name, and does not grade the trial."""
 
 
 class Options(EnvironmentOptions):
+    """The settings that select the pool and the policy for a job's trials."""
+
     pool: str = Field(default="harbor", description="The SandboxWarmPool.")
     namespace: str | None = Field(default=None, description="The pool's namespace.")
     policy: str = Field(default="default", description="The MountPolicy that allows the tasks' images.")
 
 
 class Environment(BaseEnvironment):
-    """Select it with `harbor run --env node_mounts.harbor:Environment`."""
+    """Runs each Harbor trial in a warm sandbox whose root is a writable copy of the task's image.
+
+    Select it with `harbor run --env node_mounts.harbor:Environment`.
+    """
 
     options_model = Options
     options: Options
@@ -84,16 +89,21 @@ class Environment(BaseEnvironment):
 
     @staticmethod
     def type() -> str:
+        """Returns the environment's name, "node-mounts"."""
         return "node-mounts"
 
     @property
     def capabilities(self) -> EnvironmentCapabilities:
-        """Harbor aborts the whole job if one task needs a missing capability. So `start` refuses such tasks instead."""
+        """Declares every capability that a task can require.
+
+        Harbor aborts the whole job if one task needs a missing capability, so `start` refuses such tasks instead.
+        """
         of_tasks = EnvironmentCapabilities.model_fields.keys() - {"mounted", "stream"}
         return EnvironmentCapabilities(**dict.fromkeys(of_tasks, True))
 
     @classmethod
     def resource_capabilities(cls) -> EnvironmentResourceCapabilities:
+        """Declares that tasks may request fractions of a CPU."""
         return EnvironmentResourceCapabilities(fractional_cpus=True)
 
     def _validate_definition(self) -> None:
@@ -124,7 +134,11 @@ class Environment(BaseEnvironment):
                 raise UnsupportedTaskError(f"The task needs {name} {need}. Raise the pool's limit of {limits[name]}.")
 
     async def start(self, force_build: bool) -> None:
-        """Harbor limits the time of this call, and calls `stop` even if it fails."""
+        """Claims a sandbox, and mounts the task's image as its root.
+
+        Raises `UnsupportedTaskError` if the pool cannot run the task, and `RuntimeRequestError` if the sandbox fails.
+        Harbor limits the duration of this call, and calls `stop` even after a failure.
+        """
         self._check_task(force_build)
         task = self.task_env_config
         # The filesystem's own structures take a part of the size.
@@ -154,7 +168,7 @@ class Environment(BaseEnvironment):
             await self._upload_environment_dir_after_start()
 
     async def stop(self, delete: bool) -> None:
-        """Ends the sandbox even without `delete`, because its root cannot outlive it."""
+        """Terminates the sandbox, even if `delete` is false, because the root cannot outlive the sandbox."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -237,6 +251,11 @@ class Environment(BaseEnvironment):
         timeout_sec: int | None = None,
         user: str | int | None = None,
     ) -> ExecResult:
+        """Runs a shell command in the sandbox, and returns its output and exit code.
+
+        Raises `RuntimeError` after `timeout_sec` seconds, and leaves the command running. Raises `RuntimeRequestError`
+        if the sandbox fails or its root is full.
+        """
         user = self._resolve_user(user)
         options = {
             "cwd": cwd or self.task_env_config.workdir,
@@ -256,6 +275,7 @@ class Environment(BaseEnvironment):
         return result
 
     async def upload_file(self, source_path: Path | str, target_path: str) -> None:
+        """Copies a local file into the sandbox, with its permission bits."""
         target, parent = shlex.quote(target_path), shlex.quote(str(PurePosixPath(target_path).parent))
         with await asyncio.to_thread(lambda: open(source_path, "rb")) as source:
             mode = os.fstat(source.fileno()).st_mode & 0o777
@@ -263,6 +283,7 @@ class Environment(BaseEnvironment):
                 await self._as_root(f"mkdir -p {parent} && cat {staged} >{target} && chmod {mode:o} {target}")
 
     async def upload_dir(self, source_dir: Path | str, target_dir: str) -> None:
+        """Copies the contents of a local directory into the sandbox."""
         with TemporaryFile() as archive:
             await asyncio.to_thread(pack_dir, source_dir, archive, include_root=False)
             archive.seek(0)
@@ -284,12 +305,14 @@ class Environment(BaseEnvironment):
             await self._as_root(f"rm -f {path}")
 
     async def download_file(self, source_path: str, target_path: Path | str) -> None:
+        """Copies a file from the sandbox to a local path."""
         source = shlex.quote(source_path)
         # A verifier in a sandbox of its own may run the file, so the first line reports its mode.
         async with self._packed(f"test -f {source} && stat -L -c %a {source} && gzip -1 <{source}") as packed:
             await asyncio.to_thread(_unpack_file, packed, Path(target_path))
 
     async def download_dir(self, source_dir: str, target_dir: Path | str) -> None:
+        """Copies a directory's contents from the sandbox. Unsafe entries are skipped with a warning."""
         if not self._pod:  # Harbor collects the logs even of a refused task, and would print a second error
             return
         async with self._packed(f"tar -czf - -C {shlex.quote(source_dir)} .") as packed:

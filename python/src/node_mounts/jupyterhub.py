@@ -47,9 +47,10 @@ def folder_name(name: str) -> str:
 
 
 def server_pod(spawner: Any, pod: Json) -> Pod:
-    """Returns the destination for mounts in KubeSpawner's after_pod_created_hook, given that hook's arguments.
+    """Returns the Pod to mount into, given the arguments of KubeSpawner's `after_pod_created_hook`.
 
-    KubeSpawner finds Pods by name, and can give two users the same one. Raises ApiError if the Pod is not the user's.
+    KubeSpawner finds Pods by name, and two users can get the same Pod name. Raises `ApiError` if the Pod belongs to
+    another user or is being deleted.
     """
     metadata = pod["metadata"]
     if not _belongs_to(spawner, metadata):
@@ -59,10 +60,11 @@ def server_pod(spawner: Any, pod: Json) -> Pod:
 
 
 def check_pods(config: Any, *, volume: str = "node-mount-gateway") -> None:
-    """Explains why Node Mounts would refuse the servers' Pods. Call it last in the hub's configuration, with `c`.
+    """Checks that the servers' Pods can receive mounts. Call `check_pods(c)` last in the hub's configuration.
 
-    It raises InvalidArgumentError, which stops the hub's start, if another volume overlaps the mount volume, whose
-    name is `volume`. Profiles and hooks change a Pod only at its spawn, so it also adds a check to modify_pod_hook.
+    `volume` is the name of the volume that receives the mounts. If another volume overlaps it, the call raises
+    `InvalidArgumentError`, which stops the hub from starting. Profiles and hooks can still change a Pod when it is
+    spawned, so the call also adds a check to `modify_pod_hook`.
     """
     check_overlap(configured_volume_mounts(config), volume)
     configured_hook = config.KubeSpawner.get("modify_pod_hook", config.Spawner.get("modify_pod_hook"))
@@ -80,21 +82,24 @@ def check_pods(config: Any, *, volume: str = "node-mount-gateway") -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class GroupFolders:
-    """Mounts SOURCE/GROUP of the shared volume at TARGET/GROUP, in every server of every member."""
+    """Mounts each JupyterHub group's folder into the servers of the group's members."""
 
     policy: str
-    """The MountPolicy on which the hub's service account has the verb `delegate`."""
+    """The MountPolicy to use. The hub's service account needs the RBAC verb `delegate` on it."""
     source: str = "groups"
+    """The directory of the shared volume that contains one folder per group."""
     target: str = "groups"
+    """The directory, relative to the Pod's gateway volume, in which the folders appear."""
     mode: Literal["ro", "rw"] = "rw"
+    """Whether the folders are read-only ("ro") or writable ("rw")."""
     modes: Mapping[str, Literal["ro", "rw"]] = field(default_factory=dict)
     """Overrides `mode`, by group."""
     include: Callable[[str], bool] | None = None
-    """Selects the groups that have a folder. By default, all do. A group for which it raises has none."""
+    """Decides by name whether a group gets a folder. By default all groups do. An exception counts as false."""
     mounts: Mapping[str, Sequence[Mount]] = field(default_factory=dict)
     """Further mounts, such as buckets, by group."""
     max_mounts: int = 24
-    """The limit for one server. It leaves room for other mounts within agent.maxMountsPerPod."""
+    """The maximum number of mounts per server. The default leaves room for others within `agent.maxMountsPerPod`."""
 
     def __post_init__(self) -> None:
         if not {self.mode, *self.modes.values()} <= {"ro", "rw"}:
@@ -117,7 +122,7 @@ class GroupFolders:
             return False
 
     def mounts_of(self, groups: Iterable[str]) -> list[Mount]:
-        """Returns the mounts of a member of these groups. If two have one target, the first group by name wins."""
+        """Returns the mounts for a member of `groups`. If two mounts share a target, the first group by name wins."""
         by_target: dict[str, Mount] = {}
         for group in sorted(groups):
             if self._includes(group):
@@ -131,7 +136,10 @@ class GroupFolders:
         return list(by_target.values())
 
     def start(self) -> None:
-        """Starts a task in the hub's event loop. It delays no spawn, and ends with the hub."""
+        """Starts a background task that keeps the mounts in sync with group membership until the hub stops.
+
+        The task runs in the hub's event loop, and does not delay spawns.
+        """
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:  # `jupyterhub upgrade-db` and `jupyterhub token` load the configuration too

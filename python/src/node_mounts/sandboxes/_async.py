@@ -29,7 +29,7 @@ def _close_soon(loop: asyncio.AbstractEventLoop, runtime: Runtime) -> None:
 
 
 class _Connector:
-    """Like that of _sync."""
+    """Replaces the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -59,7 +59,7 @@ class _Connector:
 
 
 class _Process(AsyncProcessHandle):
-    """Like that of _sync."""
+    """Keeps the sandbox awake until the process's exit has been read, or the handle is closed or dropped."""
 
     def __init__(self, started: AsyncProcessHandle, commands: "_Commands") -> None:
         vars(self).update(vars(started))
@@ -84,6 +84,8 @@ class _Process(AsyncProcessHandle):
 
 
 class _Commands(AsyncCommandExecutor):
+    """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
+
     def __init__(self, sandbox: "AsyncSandbox", runtime: Runtime) -> None:
         super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
         self._runtime = runtime
@@ -98,6 +100,7 @@ class _Commands(AsyncCommandExecutor):
         cwd: str | None = None,
         run_as: str | int | None = None,
     ) -> ExecutionResult:
+        """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
         return await self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as))
 
     async def start(
@@ -110,12 +113,16 @@ class _Commands(AsyncCommandExecutor):
         run_as: str | int | None = None,
         pty: PtySize | None = None,
     ) -> Any:
+        """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
         started = await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
         return _Process(started, self)
 
 
 class AsyncSandbox(SdkSandbox):
-    """Like `Sandbox`, which documents the methods."""
+    """A sandbox with mounts, for asyncio. It comes from `AsyncSandboxClient.create_sandbox`.
+
+    `Sandbox` documents the arguments and exceptions. Timeouts are in seconds.
+    """
 
     def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
         self._claims = claims
@@ -129,6 +136,7 @@ class AsyncSandbox(SdkSandbox):
 
     @property
     def sandbox_id(self) -> str:
+        """The name of the Kubernetes Sandbox object. The name can change when the sandbox wakes."""
         return self._session.sandbox_name
 
     @sandbox_id.setter
@@ -136,38 +144,59 @@ class AsyncSandbox(SdkSandbox):
         """The SDK's constructor assigns the name that the session has."""
 
     async def get_pod_name(self) -> str:
+        """Returns the name of the sandbox's current Pod."""
         self._pod_name = None  # the SDK's cache, from before a wake
         return await super().get_pod_name()
 
     async def get_sandbox_name_hash(self) -> str | None:
+        """Returns the name hash with which agent-sandbox labels the current Pod."""
         self._sandbox_name_hash = None
         return await super().get_sandbox_name_hash()
 
     @property
     def commands(self) -> _Commands:
+        """Runs commands in the sandbox, and wakes the sandbox if it sleeps.
+
+        See `Sandbox.commands` for details.
+        """
         return _Commands(self, self._runtime)
 
     @property
     def workspaces(self) -> Mapping[str, str]:
+        """The names of the sandbox's workspaces, by target. `node_mounts.Client` accepts these names."""
         return self._session.workspaces()
 
     @property
     def changes_lost(self) -> Mapping[str, Loss]:
+        """The workspaces that were resumed without their last changes, by target."""
         return self._session.changes_lost
 
     async def mount(self, *mounts: Mount, timeout: float = 120) -> None:
+        """Adds mounts to the sandbox, and waits until they are mounted.
+
+        See `Sandbox.mount` for details.
+        """
         await self._session.mount(mounts, timeout)
         await check_root(self._runtime)
 
     async def unmount(self, *targets: str, timeout: float = 120) -> None:
+        """Unmounts `targets`, and waits for the unmounts and final saves.
+
+        See `Sandbox.unmount` for details.
+        """
         await self._session.unmount(targets, timeout)
 
     async def checkpoint(
         self, note: str | None = None, *, target: str | None = None, timeout: float = 600
     ) -> Checkpoint:
+        """Saves a workspace, and returns a checkpoint that contains everything written before the call.
+
+        See `Sandbox.checkpoint` for details.
+        """
         return await self._session.checkpoint(note, target, timeout)
 
     async def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+        """Lists the checkpoints that a workspace keeps, oldest first."""
         return await self._session.checkpoints(target, timeout)
 
     async def rewind(
@@ -178,6 +207,10 @@ class AsyncSandbox(SdkSandbox):
         stop_processes: bool = False,
         timeout: float = 600,
     ) -> Rewound:
+        """Restores a workspace's files to a checkpoint.
+
+        See `Sandbox.rewind` for details.
+        """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
         return await rewind.to_checkpoint(checkpoint, target)
 
@@ -192,18 +225,31 @@ class AsyncSandbox(SdkSandbox):
     async def fork(
         self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: float = 600
     ) -> Any:
+        """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace.
+
+        See `Sandbox.fork` for details.
+        """
         return await self._claims.fork(self, checkpoint, count, timeout)
 
     async def promote(
         self, winner: "AsyncSandbox", *, target: str | None = None, stop_processes: bool = False, timeout: float = 600
     ) -> Rewound:
+        """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
+
+        See `Sandbox.promote` for details.
+        """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
         return await rewind.to_fork(winner, target)
 
     async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+        """Protects a checkpoint from pruning until you call `unpin`.
+
+        See `Sandbox.pin` for details.
+        """
         await self._session.pin(checkpoint, target, timeout)
 
     async def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+        """Removes a checkpoint's pin, if any."""
         await self._session.unpin(checkpoint, target, timeout)
 
     async def diff(
@@ -214,6 +260,10 @@ class AsyncSandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 600,
     ) -> Diff:
+        """Saves a workspace, and lists its changed files.
+
+        See `Sandbox.diff` for details.
+        """
         return await self._session.diff(since, target, ignored, timeout)
 
     async def patch(
@@ -225,29 +275,55 @@ class AsyncSandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 1800,
     ) -> PatchSummary:
+        """Saves a workspace, and writes its changes as a patch for `git apply`.
+
+        See `Sandbox.patch` for details.
+        """
         return await self._session.patch(to, since, target, ignored, timeout)
 
     async def extend(self, seconds: int, *, timeout: float = 120) -> None:
+        """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.
+
+        See `Sandbox.extend` for details.
+        """
         await self._session.extend(seconds, timeout)
 
     async def instance_id(self, *, timeout: float = 120) -> str | None:
+        """Returns an ID of the running container, or `None` if no container runs. It never wakes the sandbox.
+
+        See `Sandbox.instance_id` for details.
+        """
         return await self._session.instance_id(timeout)
 
     async def suspend(self, *, timeout: float = END_TIMEOUT) -> None:
+        """Puts the sandbox to sleep, which ends its processes, and waits for the final saves.
+
+        See `Sandbox.suspend` for details.
+        """
         await self._session.suspend(timeout)
 
     async def resume(self, *, timeout: float = 180) -> None:
+        """Wakes a sleeping sandbox in a new Pod from its pool. A sandbox that is awake keeps its Pod."""
         await self._runtime.resume(timeout)
 
     async def is_suspended(self, *, timeout: float = 120) -> bool:
+        """Reports whether the sandbox sleeps, or has ended."""
         return await self._session.running_claim(timeout) is None
 
     async def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
+        """Ends the sandbox, waits for the final saves, and purges the temporary workspaces that it mounts.
+
+        See `Sandbox.terminate` for details.
+        """
         await self._claims.terminate(self, timeout)
 
 
 class AsyncSandboxClient(SdkClient[AsyncSandbox]):
-    """Like `SandboxClient`, which documents the methods. A canceled create_sandbox releases its claim."""
+    """Creates and finds sandboxes with mounts, with asyncio. It extends the SDK's `AsyncSandboxClient`.
+
+    `SandboxClient` documents the arguments and exceptions. Canceling `create_sandbox` releases the claim that the call
+    created.
+    """
 
     sandbox_class = AsyncSandbox
     _plain_class = SdkSandbox
@@ -293,6 +369,10 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         idle_timeout: int | None = None,
         **options: Any,
     ) -> AsyncSandbox:
+        """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
+
+        See `SandboxClient.create_sandbox` for details.
+        """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         creation = self._claims.create(warmpool, namespace, sandbox_ready_timeout, labels, **options)
         sandbox: AsyncSandbox = await creation
@@ -307,18 +387,31 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         *,
         user: str | None = None,
     ) -> AsyncSandbox:
+        """Returns an existing sandbox with its mounts, even if another process created the sandbox.
+
+        See `SandboxClient.get_sandbox` for details.
+        """
         sandbox: AsyncSandbox = await self._claims.get(claim_name, namespace, user, resolve_timeout, warmpool_name)
         return sandbox
 
     async def list_all_sandboxes(
         self, namespace: str | None = None, label_selector: str | None = None, *, user: str | None = None
     ) -> list[str]:
+        """Lists the claim names of sandboxes, including forks.
+
+        See `SandboxClient.list_all_sandboxes` for details.
+        """
         return await self._claims.names(namespace, label_selector, user)
 
     async def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
+        """Ends a sandbox by its claim name, waits for the final saves, and purges its temporary workspaces.
+
+        See `SandboxClient.delete_sandbox` for details.
+        """
         await self._claims.delete(claim_name, namespace, user)
 
     async def close(self) -> None:
+        """Closes the connections to the sandboxes and to the Kubernetes API."""
         await self._claims.close()
         await super().close()
         await self._client.close()

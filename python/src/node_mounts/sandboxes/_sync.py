@@ -77,6 +77,8 @@ class _Process(ProcessHandle):
 
 
 class _Commands(CommandExecutor):
+    """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
+
     def __init__(self, sandbox: "Sandbox", runtime: Runtime) -> None:
         super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
         self._runtime = runtime
@@ -91,6 +93,7 @@ class _Commands(CommandExecutor):
         cwd: str | None = None,
         run_as: str | int | None = None,
     ) -> ExecutionResult:
+        """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
         return run_blocking(self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as)))
 
     def start(
@@ -103,15 +106,20 @@ class _Commands(CommandExecutor):
         run_as: str | int | None = None,
         pty: PtySize | None = None,
     ) -> Any:
+        """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
         started = run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
         return _Process(started, self)
 
 
 class Sandbox(SdkSandbox):
-    """The SDK's Sandbox, with mounts. Timeouts are in seconds.
+    """A sandbox with mounts. It extends the SDK's `Sandbox`, and comes from `SandboxClient.create_sandbox`.
 
-    Commands start in the workdir, with the keys of all mounted Secrets in their environment, and `files` is confined
-    to it. It is also the default `target` of the methods, unless their Checkpoint is of another workspace.
+    One mount is the working directory. Commands start there, and `files` is confined to it. The keys of all mounted
+    Secrets are environment variables of each command.
+
+    Methods that take a `target` act on the workspace at that target. The default is the workspace of the `Checkpoint`
+    that you pass, or else the working directory. These methods raise `WorkspaceRequiredError` if the target is a
+    writable copy but not a workspace. Timeouts are in seconds.
     """
 
     def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
@@ -126,7 +134,7 @@ class Sandbox(SdkSandbox):
 
     @property
     def sandbox_id(self) -> str:
-        """The name of the claim's Sandbox, which a wake changes."""
+        """The name of the Kubernetes Sandbox object. The name can change when the sandbox wakes."""
         return self._session.sandbox_name
 
     @sandbox_id.setter
@@ -134,20 +142,28 @@ class Sandbox(SdkSandbox):
         """The SDK's constructor assigns the name that the session has."""
 
     def get_pod_name(self) -> str:
+        """Returns the name of the sandbox's current Pod."""
         self._pod_name = None  # the SDK's cache, from before a wake
         return super().get_pod_name()
 
     def get_sandbox_name_hash(self) -> str | None:
+        """Returns the name hash with which agent-sandbox labels the current Pod."""
         self._sandbox_name_hash = None
         return super().get_sandbox_name_hash()
 
     @property
     def commands(self) -> _Commands:
+        """Runs commands in the sandbox, and wakes the sandbox if it sleeps.
+
+        `commands.run(command)` waits for the command, and returns its output and exit code. `commands.start(command)`
+        returns a handle to the running process. Both accept `env` for additional environment variables, `cwd` for
+        another directory, and `run_as` for another user.
+        """
         return _Commands(self, self._runtime)
 
     @property
     def workspaces(self) -> Mapping[str, str]:
-        """The names of its workspaces, by target, for the calls of `Client`."""
+        """The names of the sandbox's workspaces, by target. `node_mounts.Client` accepts these names."""
         return self._session.workspaces()
 
     @property
@@ -156,16 +172,27 @@ class Sandbox(SdkSandbox):
         return self._session.changes_lost
 
     def mount(self, *mounts: Mount, timeout: float = 120) -> None:
-        """Adds mounts, and waits. After a failure, repeat the corrected call, or unmount the target."""
+        """Adds mounts to the sandbox, and waits until they are mounted.
+
+        Raises `MountError` if a mount fails. Correct the call and repeat it, or unmount the failed target.
+        """
         run_blocking(self._session.mount(mounts, timeout))
         run_blocking(check_root(self._runtime))
 
     def unmount(self, *targets: str, timeout: float = 120) -> None:
-        """Unmounts any targets but the workdir and the root, and waits."""
+        """Unmounts `targets`, and waits for the unmounts and final saves.
+
+        Raises `InvalidArgumentError` for the working directory or the root, and `HeldError` if a process still uses a
+        mount.
+        """
         run_blocking(self._session.unmount(targets, timeout))
 
     def checkpoint(self, note: str | None = None, *, target: str | None = None, timeout: float = 600) -> Checkpoint:
-        """Saves a workspace now. See `Client.save_workspace`."""
+        """Saves a workspace, and returns a checkpoint that contains everything written before the call.
+
+        `note` describes the checkpoint in one line of at most 200 bytes. If no file changed and there is no new note,
+        the call returns the newest existing checkpoint. Raises `MountError` if the save fails.
+        """
         return run_blocking(self._session.checkpoint(note, target, timeout))
 
     def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
@@ -180,10 +207,13 @@ class Sandbox(SdkSandbox):
         stop_processes: bool = False,
         timeout: float = 600,
     ) -> Rewound:
-        """Gives a workspace the content of a checkpoint. See `Client.rewind`.
+        """Restores a workspace's files to a checkpoint.
 
-        If processes use the workspace, it raises WorkspaceBusyError. With `stop_processes`, it ends them instead, and
-        lists them in the result's `stopped`.
+        The current state is saved first. To undo the rewind, rewind to the result's `previous`.
+
+        Raises `CheckpointNotFoundError` if the checkpoint is not in the history, and `WorkspaceBusyError` if processes
+        use the workspace. With `stop_processes=True`, the call terminates those processes instead, and lists them in
+        the result's `stopped`.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
         return run_blocking(rewind.to_checkpoint(checkpoint, target))
@@ -199,29 +229,39 @@ class Sandbox(SdkSandbox):
     def fork(
         self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: float = 600
     ) -> Any:
-        """Returns another sandbox, or a list of `count`, with the same pool and mounts, and a fork of each workspace.
+        """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace.
 
-        Each workspace is saved once, unless `checkpoint` is one of its own. A plain copy raises WorkspaceRequiredError.
-        If the call fails or is interrupted, it deletes all sandboxes and forks that it has created.
+        With `count`, the call returns a list of that many sandboxes. Each workspace is saved once and forked from its
+        current state. If you pass `checkpoint`, the workspace that it belongs to is forked from that checkpoint
+        instead.
+
+        Raises `WorkspaceRequiredError` if the sandbox mounts a writable copy that is not a workspace. If the call fails
+        or is interrupted, it deletes all sandboxes and forks that it created.
         """
         return run_blocking(self._claims.fork(self, checkpoint, count, timeout))
 
     def promote(
         self, winner: "Sandbox", *, target: str | None = None, stop_processes: bool = False, timeout: float = 600
     ) -> Rewound:
-        """Replaces the files of one workspace with those of its fork in `winner`, which it saves first.
+        """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
 
-        Nothing is merged, and `winner` keeps running. A promotion treats processes, and is undone, as a `rewind`.
+        `winner` keeps running. To undo the promotion, rewind to the result's `previous`.
+
+        Raises `WorkspaceBusyError` if processes use the workspace. With `stop_processes=True`, the call terminates
+        those processes instead.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
         return run_blocking(rewind.to_fork(winner, target))
 
     def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
-        """Keeps a checkpoint until `unpin`. See `Client.pin`."""
+        """Protects a checkpoint from pruning until you call `unpin`.
+
+        Raises `LimitExceededError` if the workspace would exceed 16 pins or its history budget.
+        """
         run_blocking(self._session.pin(checkpoint, target, timeout))
 
     def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
-        """Removes a checkpoint's pin, if it has one."""
+        """Removes a checkpoint's pin, if any."""
         run_blocking(self._session.unpin(checkpoint, target, timeout))
 
     def diff(
@@ -232,7 +272,12 @@ class Sandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 600,
     ) -> Diff:
-        """Lists the changes until now, `since` a checkpoint or else the fork, commit or image. See `Client.diff`."""
+        """Saves a workspace, and lists its changed files.
+
+        `since` is the checkpoint to compare with. It defaults to the base commit or image, or for a fork to the state
+        that was forked. Unless `ignored` is true, the result omits `.git` and new files that the base's `.gitignore`
+        excludes.
+        """
         return run_blocking(self._session.diff(since, target, ignored, timeout))
 
     def patch(
@@ -244,27 +289,38 @@ class Sandbox(SdkSandbox):
         ignored: bool = False,
         timeout: float = 1800,
     ) -> PatchSummary:
-        """Writes the changes that `diff` lists as a patch for `git apply`. See `Client.patch`."""
+        """Saves a workspace, and writes its changes as a patch for `git apply`.
+
+        `to` is a path or a binary stream. A file at that path is replaced only on success. After an exception, discard
+        anything that was written to a stream. `diff` describes `since` and `ignored`.
+        """
         return run_blocking(self._session.patch(to, since, target, ignored, timeout))
 
     def extend(self, seconds: int, *, timeout: float = 120) -> None:
-        """Makes the sandbox last for at least so many seconds from now."""
+        """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.
+
+        Raises `ApiError` if the sandbox has already ended.
+        """
         run_blocking(self._session.extend(seconds, timeout))
 
     def instance_id(self, *, timeout: float = 120) -> str | None:
-        """Identifies the running container, alike in all clients. It never wakes the sandbox.
+        """Returns an ID of the running container, or `None` if no container runs. It never wakes the sandbox.
 
-        Another value means that all earlier processes are gone, as after sleep, an eviction or a restart. None means
-        that no container runs.
+        All clients see the same ID. A changed ID means that all earlier processes are gone, for example after sleep, an
+        eviction or a restart.
         """
         return run_blocking(self._session.instance_id(timeout))
 
     def suspend(self, *, timeout: float = END_TIMEOUT) -> None:
-        """Puts the sandbox to sleep now, and waits for the final saves. `resume` or the next command wakes it."""
+        """Puts the sandbox to sleep, which ends its processes, and waits for the final saves.
+
+        `resume` or the next command wakes the sandbox. Raises `WorkspaceRequiredError` unless the working directory and
+        all writable copies are workspaces.
+        """
         run_blocking(self._session.suspend(timeout))
 
     def resume(self, *, timeout: float = 180) -> None:
-        """Wakes the sandbox in a Pod of its pool, unless it is awake."""
+        """Wakes a sleeping sandbox in a new Pod from its pool. A sandbox that is awake keeps its Pod."""
         run_blocking(self._runtime.resume(timeout))
 
     def is_suspended(self, *, timeout: float = 120) -> bool:
@@ -272,20 +328,29 @@ class Sandbox(SdkSandbox):
         return run_blocking(self._session.running_claim(timeout)) is None
 
     def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
-        """Deletes the claim, waits for the final saves, and purges the sandbox's forks and other temporary workspaces.
+        """Ends the sandbox, waits for the final saves, and purges the temporary workspaces that it mounts.
 
-        This object never wakes again. Its forks keep running. After a timeout, repeat the call to keep waiting.
+        Other workspaces are kept, and sandboxes that were forked from this sandbox keep running. This object cannot
+        wake again. After a `WaitTimeoutError`, repeat the call to keep waiting.
         """
         run_blocking(self._claims.terminate(self, timeout))
 
 
 class SandboxClient(SdkClient[Sandbox]):
-    """The SDK's SandboxClient, with mounts. It takes the SDK's arguments too.
+    """Creates and finds sandboxes with mounts. It extends the SDK's `SandboxClient`.
 
-    `policy`, `namespace` and `progress` are as for `Client`. Every sandbox gets `mounts`, and has `user`,
-    `shutdown_after_seconds` and `idle_timeout` unless its call names others.
-    `token_key` is the service's private key in the PEM format, by default $NODE_MOUNTS_TOKEN_KEY.
-    The default connection is to the Pod's address inside a cluster, and through kubectl port-forward outside.
+    The constructor takes the SDK's arguments, and these:
+
+    - `policy` names the MountPolicy that authorizes the mounts.
+    - `namespace` is the default namespace of the calls.
+    - `mounts` are mounted into every sandbox.
+    - `user`, `shutdown_after_seconds` (eight hours by default) and `idle_timeout` (in seconds) are the defaults for
+      `create_sandbox`.
+    - `token_key` is the service's private key in PEM format. It defaults to `$NODE_MOUNTS_TOKEN_KEY`.
+    - `progress` receives a `Progress` while a call waits for a workspace.
+
+    Without `connection_config`, a client inside the cluster connects to the Pod's address, and a client outside uses
+    `kubectl port-forward`.
     """
 
     sandbox_class = Sandbox
@@ -332,14 +397,19 @@ class SandboxClient(SdkClient[Sandbox]):
         idle_timeout: int | None = None,
         **options: Any,
     ) -> Sandbox:
-        """Claims a sandbox, and waits until it has the client's mounts and these. If that fails, it releases the claim.
+        """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
 
-        `workdir` is a target: by default that of the last workspace, or else of the last copy or other directory.
-        All calls whose workdir is the same workspace get the same sandbox. It gets a call's mounts at once, and the
-        other arguments with its next Pod.
+        `user` is the user that the service acts for. `workdir` is the target in which commands start. It defaults to
+        the last workspace, or else to the last writable copy, home folder or other directory, in that order.
+        `sandbox_ready_timeout` is in seconds.
 
-        With `idle_timeout`, the sandbox sleeps after so many seconds without use, and the next command wakes it. It
-        then ignores `shutdown_after_seconds`, and does not end with the client.
+        All calls whose working directory is the same workspace get the same sandbox. If that sandbox is already
+        running, new mounts are added immediately, and the other arguments apply to its next Pod.
+
+        With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
+        a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes.
+
+        Raises `MountError` if a mount fails. A failed call releases the claim that it created.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         creation = self._claims.create(warmpool, namespace, sandbox_ready_timeout, labels, **options)
@@ -349,16 +419,28 @@ class SandboxClient(SdkClient[Sandbox]):
     def get_sandbox(
         self, claim_name: str, namespace: str | None = None, resolve_timeout: int = 30, *, user: str | None = None
     ) -> Sandbox:
-        """Returns a sandbox of any process, with its mounts. If the call or the client has a `user`, only theirs."""
+        """Returns an existing sandbox with its mounts, even if another process created the sandbox.
+
+        If the call or the client sets `user`, another user's sandbox raises `PolicyDeniedError`. If a user's sandbox
+        has no mounts, `user` is required. Raises the SDK's `SandboxNotFoundError` if the claim does not exist or has
+        expired. `resolve_timeout` is in seconds.
+        """
         sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, resolve_timeout))
         return sandbox
 
     def list_all_sandboxes(
         self, namespace: str | None = None, label_selector: str | None = None, *, user: str | None = None
     ) -> list[str]:
-        """Lists the names of claims, forks included. If the call or the client has a `user`, only that user's."""
+        """Lists the claim names of sandboxes, including forks.
+
+        If the call or the client sets `user`, only that user's sandboxes are listed.
+        """
         return run_blocking(self._claims.names(namespace, label_selector, user))
 
     def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
-        """Is `Sandbox.terminate` by name, with `user` as in get_sandbox. Like the SDK, it only logs a failure."""
+        """Ends a sandbox by its claim name, waits for the final saves, and purges its temporary workspaces.
+
+        If the call or the client sets `user`, the sandbox must belong to that user. As in the SDK, a failure is logged
+        and not raised.
+        """
         run_blocking(self._claims.delete(claim_name, namespace, user))
