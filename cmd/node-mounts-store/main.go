@@ -1,5 +1,5 @@
-// Command node-mounts-store is the store proxy: it gives the node agent or the workspace controller the store's bucket,
-// and keeps the cloud's SDK and credentials out of their processes.
+// Command node-mounts-store is the store proxy. It accesses the store's bucket on behalf of the node agent or the
+// workspace controller, which keeps the cloud's SDK and credentials out of their processes.
 package main
 
 import (

@@ -172,8 +172,9 @@ func (b *binder) apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1
 	return b.bindings.Apply(ctx, o)
 }
 
-// reportBinding is report for written, the result of apply for o. If the controller refuses the mount, it undoes the
-// write: the target gets its previous mount back, and the refused one cannot appear much later.
+// reportBinding waits for the controller, and prints the outcome. o is the desired binding, and written is its stored
+// version. If the controller refuses the mount, it undoes the write: the target gets its previous mount back, and the
+// refused mount cannot appear much later.
 func (b *binder) reportBinding(ctx context.Context, o, written *v1alpha1.MountBinding, w expectation) error {
 	w.bindings = []v1alpha1.MountBinding{*written}
 	w.mounted = []string{targetOf(*o)}

@@ -85,7 +85,7 @@ func (s *session) kubectlArgs(pod client.PodRef) string {
 	return pod.Name + " -n " + pod.Namespace + s.clusterArgs
 }
 
-// podArgs is like kubectlArgs, for a node-mounts command.
+// podArgs returns the arguments that select pod in a node-mounts command that a hint suggests.
 func (s *session) podArgs(pod client.PodRef) string { return s.kubectlArgs(pod) + s.prefixArg }
 
 // flagArg returns " --flag value" quoted for a shell, or "" if value is empty.

@@ -135,7 +135,7 @@ func checkMode(cmd *cobra.Command) {
 	cmdline.CheckOneOf(cmd, "mode", string(grant.ReadWrite), string(grant.ReadOnly), string(grant.CopyOnWrite))
 }
 
-// checkedMount is mount with errors of usage.
+// checkedMount returns the mount that the flags describe, or a usage error.
 func (g *grantOptions) checkedMount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 	m, err := g.mount(cmd)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && isIndex(refusal.Key) { // an index means nothing on the command line

@@ -41,7 +41,7 @@ func (f *operationFlags) addWorkspaceChangeFlags(cmd *cobra.Command) {
 	f.addTimeoutFlag(cmd, defaultSnapshotWait)
 }
 
-// changeWorkspace is change for a command that has no Pod.
+// changeWorkspace runs do on the named workspace, and then warns of the workspace's problems. It needs no Pod.
 func (f *operationFlags) changeWorkspace(cmd *cobra.Command, name string, do func(context.Context, workspaceChange) error) error {
 	return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error { return o.change(ctx, o.objectName(name), do) })
 }
@@ -80,7 +80,7 @@ func (c workspaceChange) print(document any, text string) error {
 	return c.printFor(c.name, document, text)
 }
 
-// printFor is print for a result that concerns another workspace.
+// printFor prints a result about the named workspace: the document with -o json or yaml, and otherwise the text.
 func (c workspaceChange) printFor(name string, document any, text string) error {
 	c.progress.clear()
 	if c.format.IsStructured() {

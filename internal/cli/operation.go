@@ -52,7 +52,7 @@ type operation struct {
 	ref         client.PodRef
 }
 
-// noPod is the argument of operate for a command that has no Pod. No command line can contain it.
+// noPod replaces the Pod's name in commands that act on no Pod. No command line can contain it.
 const noPod = "\x00"
 
 // operate reads the Pod and calls do, all within --timeout.

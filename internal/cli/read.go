@@ -106,7 +106,7 @@ func (o *readOptions) checkSourceFlags() error {
 	return nil
 }
 
-// addChangesSource is addSource for a command that compares two states.
+// addChangesSource adds the flags and arguments that select two states to compare, including --since.
 func (o *readOptions) addChangesSource(cmd *cobra.Command) {
 	o.addSource(cmd, 0, 0)
 	cmd.Long += `

@@ -73,7 +73,8 @@ func (s *session) objectName(name string) string {
 	return objectname.Prefix(s.actsFor.Policy, s.actsFor.Name) + name
 }
 
-// nameArgs is the inverse of objectName for a suggested command. flags is empty or starts with a space.
+// nameArgs returns the name and the flags that select an object in a suggested command. flags is empty or starts with a
+// space.
 func (s *session) nameArgs(object string) (name, flags string) {
 	plain := objectname.Plain(object)
 	if s.objectName(plain) != object {

@@ -315,7 +315,7 @@ func workspaceProgress(p *corev1.Pod, names grant.Names) map[string]string {
 	return found
 }
 
-// plainRefName is refName for people.
+// plainRefName returns the name in "NAME@ID", without a user's prefix.
 func plainRefName(ref string) string { return client.PlainName(refName(ref)) }
 
 // refName returns the name in "NAME@ID".

@@ -1,4 +1,4 @@
-// Package connlimit keeps connections that have not authenticated from locking the users of an HTTP server out.
+// Package connlimit limits the unauthenticated connections of an HTTP server, so that they cannot lock out its users.
 package connlimit
 
 import (

@@ -24,7 +24,7 @@ type Deps struct {
 	// Gateway returns the agent's Pods and mounts, for encoding as JSON. If it is nil, /gateway is
 	// not served.
 	Gateway func() any
-	// Volumes does the same for the CSI driver's volumes and /mounts.
+	// Volumes returns the CSI driver's volumes, for encoding as JSON. If it is nil, /mounts is not served.
 	Volumes  func() any
 	Registry prometheus.Gatherer
 }

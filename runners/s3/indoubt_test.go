@@ -120,7 +120,7 @@ func deniesFurtherDeletes(t *testing.T, s *server) (url string) {
 	})
 }
 
-// deletesLate is executesLate for the first DELETE request, and denies its retries.
+// deletesLate starts a proxy that holds back the first DELETE request until execute is called, and denies its retries.
 func deletesLate(t *testing.T, s *server) (url string, execute func() *httptest.ResponseRecorder) {
 	t.Helper()
 	between := *s

@@ -250,7 +250,8 @@ func (s *server) put(key string, content []byte) {
 	})
 }
 
-// putTagged is put for an object that is too large for the memory.
+// putTagged atomically creates or replaces an object with the given ETag. write streams the content, which need not fit
+// in memory.
 func (s *server) putTagged(key, tag string, write func(*os.File) error) {
 	s.t.Helper()
 	f, err := os.CreateTemp(filepath.Dir(s.dir), ".put-")

@@ -27,7 +27,7 @@ import (
 // What several nodes and ordinary programs do, and what a user has afterwards. A second
 // node is a second mount of the bucket, or the server's own files.
 
-// nodes are two mounts of one bucket.
+// nodes starts a server with the given keys, and mounts its bucket twice.
 func nodes(t *testing.T, keys ...string) (s *server, a, b *mount) {
 	t.Helper()
 	s = startServer(t)

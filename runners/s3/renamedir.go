@@ -86,9 +86,9 @@ func (n *inode) descendants() (all []*inode) {
 	return all
 }
 
-// renameDir is renameFile for a directory. It is not atomic. It copies all objects before it deletes any,
-// and deletes only the versions that it has copied, so an interruption loses nothing, and repeating the
-// rename completes it.
+// renameDir moves all objects of a directory to the new name. It is not atomic. It copies all objects before it deletes
+// any, and deletes only the versions that it has copied, so an interruption loses nothing, and repeating the rename
+// completes it.
 func (f *filesystem) renameDir(n *inode, to destination) error {
 	unlock := f.lockTree(n)
 	defer unlock()

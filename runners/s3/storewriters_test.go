@@ -225,8 +225,9 @@ func (r *writerRace) putObject() bool {
 	return r.fastWon(err, "new", "slow", "fast") && ifMatch
 }
 
-// completeUpload is putObject for large files. The fast upload begins first: Garage discards uploads
-// that began before the current object's, which would look like an enforced condition.
+// completeUpload races two appends and two exclusive creations of files that need multipart uploads. The fast upload
+// begins first: Garage discards uploads that began before the current object's, which would look like an enforced
+// condition.
 func (r *writerRace) completeUpload() bool {
 	large := string(pattern(multipartFileSize))
 	r.slow.write("large-log", large)

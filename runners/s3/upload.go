@@ -29,7 +29,7 @@ func (f *filesystem) upload(n *inode) error {
 	return f.uploadLocked(n)
 }
 
-// uploadLocked is upload for callers that have locked the inode.
+// uploadLocked uploads a file if it is dirty and still linked. The caller holds the inode's lock.
 func (f *filesystem) uploadLocked(n *inode) error {
 	if n.staleErr != 0 {
 		return n.staleErr

@@ -118,7 +118,7 @@ func (f *filesystem) modify(n *inode, c change, do func(*writeBuffer) error) (er
 	return err
 }
 
-// applyChange is modify for a file's buffer, or for a new one, which it first fills with the existing content.
+// applyChange applies do to a write buffer. It first fills a new buffer with the file's existing content.
 func (f *filesystem) applyChange(wb *writeBuffer, c change, do func(*writeBuffer) error) error {
 	n := wb.inode
 	if isNew := n.buffer != wb; isNew {
@@ -192,7 +192,8 @@ func (f *filesystem) download(wb *writeBuffer, object blockcache.Object, base, o
 	return err
 }
 
-// copyRange is download without f.mu.
+// copyRange fills the range from off to end of a file from an object, which starts at the offset base. It runs without
+// f.mu.
 func (f *filesystem) copyRange(to *os.File, object blockcache.Object, base, off, end int64) error {
 	data := make([]byte, min(end-off, blockcache.InitialReadSize))
 	reader := new(blockcache.Reader)

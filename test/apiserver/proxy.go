@@ -22,8 +22,8 @@ import (
 // podIP is in the endpoints of Services, which may not have a loopback address.
 const podIP = "10.244.0.2"
 
-// StartWithTunnel is Start for a server that reaches Pods through a tunnel, as a managed control plane does. The tunnel
-// leads to the same port on loopback.
+// StartWithTunnel starts etcd and an API server that reaches Pods through a tunnel, as a managed control plane does.
+// The tunnel leads to the same port on loopback.
 func StartWithTunnel(t testing.TB) *Server {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "tunnel") // the path of t.TempDir can be too long for a socket

@@ -71,7 +71,7 @@ func (p Poller) Every(interval time.Duration) Poller {
 	return p
 }
 
-// Until is like the function [Until].
+// Until polls until holds returns true, and fails the test after the Poller's timeout.
 func (p Poller) Until(t testing.TB, what string, holds func() bool) {
 	t.Helper()
 	p.NoError(t, what, func() error {
@@ -82,7 +82,7 @@ func (p Poller) Until(t testing.TB, what string, holds func() bool) {
 	})
 }
 
-// NoError is like the function [NoError].
+// NoError polls until check returns nil, and fails the test after the Poller's timeout.
 func (p Poller) NoError(t testing.TB, what string, check func() error) {
 	t.Helper()
 	// The test's context has already ended when a cleanup function polls.

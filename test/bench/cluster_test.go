@@ -209,7 +209,7 @@ func (p *remotePod) clear() error {
 // until waits for an event of the Pod.
 func (p *remotePod) until(is func(event) bool) (event, error) { return p.within(timeout, is) }
 
-// within is until with another timeout.
+// within waits up to timeout for a matching event of the Pod.
 func (p *remotePod) within(timeout time.Duration, is func(event) bool) (event, error) {
 	late := time.NewTimer(timeout)
 	defer late.Stop()

@@ -163,7 +163,7 @@ func rawBind(p place) error {
 	return nil
 }
 
-// mntBind is the same by the packages that the agent does it with.
+// mntBind creates the bind mount with the packages that the agent uses.
 func (l *local) mntBind(p place) error {
 	source, err := p.claim.Open(p.pod.source)
 	if err != nil {

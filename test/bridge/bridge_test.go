@@ -32,7 +32,7 @@ import (
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// TestMain is each of the programs, by the name it is called.
+// TestMain acts as the relay, the bridge or the CLI if the binary is called by that program's name.
 func TestMain(m *testing.M) {
 	supervisortest.Main()
 	simnode.Main()

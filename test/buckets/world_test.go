@@ -142,7 +142,8 @@ func (w *world) granted(name, source string, mode grant.Mode, c s3test.Credentia
 	return p, container
 }
 
-// grantedForAWhile is granted with a session that has just begun, however long it took.
+// grantedForAWhile returns a running Pod with a mounted bucket. It renews the session until the mount is ready, so the
+// session is fresh however long the mount took.
 func (w *world) grantedForAWhile(name, source string, mode grant.Mode) (*agenttest.Pod, *simnode.Container) {
 	w.t.Helper()
 	p, container := w.pod(name)

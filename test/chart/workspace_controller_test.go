@@ -85,7 +85,7 @@ func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	}
 }
 
-// saveRequests are patches of a Pod that has both annotations of saves.
+// saveRequests returns patches of a Pod that carries both annotations of saves.
 func saveRequests() []request {
 	controller, writer := serviceAccount(namespace, fullname+"-workspaces", nodeTwo), serviceAccount("ops", "operator", "")
 	tenant, agent := serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne), agentOn(nodeOne)

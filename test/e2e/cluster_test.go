@@ -159,7 +159,7 @@ func (w *world) command(ctx context.Context, args ...string) (string, error) {
 	return string(out), err
 }
 
-// exitCode is that of a command, -1 where it did not run.
+// exitCode returns a command's exit code, or -1 if the command did not run.
 func exitCode(err error) int {
 	var exit *exec.ExitError
 	switch {
@@ -261,7 +261,7 @@ func (w *world) grant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) grant.
 	return status
 }
 
-// mustGrant is grant where everything has to be mounted.
+// mustGrant grants exactly these mounts, and fails the test unless all of them are mounted.
 func (w *world) mustGrant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) {
 	t.Helper()
 	if status := w.grant(t, p, mounts...); status.State != grant.StateReady {

@@ -133,7 +133,7 @@ func pushImage(t *testing.T, repository, tag string, layer []byte) pushedImage {
 	return pushConfigured(t, repository, tag, layer, "{}")
 }
 
-// pushConfigured is pushImage with the JSON of the image's Env, WorkingDir and so on.
+// pushConfigured pushes an image of one uncompressed layer. settings is the JSON of its Env, WorkingDir and so on.
 func pushConfigured(t *testing.T, repository, tag string, layer []byte, settings string) pushedImage {
 	t.Helper()
 	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": %s, "rootfs": {"type": "layers", "diff_ids": [%q]}}`,

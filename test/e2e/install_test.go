@@ -63,7 +63,7 @@ func (p workingPod) wantUntouched(t *testing.T) {
 	}
 }
 
-// wantServed is wantUntouched for a node whose agent is ready, after that agent has reconciled the Pod.
+// wantServed makes the agent reconcile the Pod, and fails unless the Pod keeps its original mounts and its file.
 func (p workingPod) wantServed(t *testing.T) {
 	t.Helper()
 	p.w.mustGrant(t, p.Pod, home("ada"), scratch("work"), home("probe"))

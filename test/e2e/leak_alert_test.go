@@ -206,7 +206,7 @@ func (p watcher) wantValue(t *testing.T, expression, want string) {
 	}))
 }
 
-// state is that of the alert: inactive, pending or firing.
+// state returns the alert's state: inactive, pending or firing.
 func (p watcher) state(t *testing.T, alert string) string {
 	t.Helper()
 	text, err := fetch(t.Context(), p.url+"/api/v1/rules?type=alert")

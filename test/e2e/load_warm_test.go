@@ -17,9 +17,9 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// watching is the same program in a new Pod and in a warm one: it reads the file in
-// the folder as soon as it can, and leaves one of its own there, whose time is the
-// kernel's, so the test does not have to poll. Then it prints what it has seen.
+// watching returns the command for both new and warm Pods. The command reads the file in the folder as soon as it can,
+// and leaves one of its own there, whose time is the kernel's, so the test does not have to poll. Then it prints what
+// it has seen.
 func watching(folder string) []string {
 	return []string{"sh", "-c", `until read line <` + folder + `/file; do usleep 1000; done 2>/dev/null; : >` + folder + `/seen
 echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant wait`}

@@ -1,5 +1,5 @@
-// Package e2e_test runs what this module makes on a real Kubernetes node. `make
-// e2e` gets what that needs and runs it.
+// Package e2e_test tests the image, the chart and the clients on real Kubernetes nodes. `make e2e` fetches the
+// dependencies and runs the tests.
 package e2e_test
 
 import (

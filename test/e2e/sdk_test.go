@@ -74,7 +74,7 @@ func (w sdkWorld) startPool(t *testing.T, name, setting string) {
 	w.startPoolOf(t, sandboxImage, name, setting)
 }
 
-// startPoolOf is startPool for any image.
+// startPoolOf starts the example's pool with another image and name. setting is an extra line of the Pods' spec, or "".
 func (w sdkWorld) startPoolOf(t *testing.T, image, name, setting string) {
 	t.Helper()
 	manifest, err := os.ReadFile("../../examples/coding-agent/pool.yaml")

@@ -80,7 +80,7 @@ func newTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 	return c
 }
 
-// newTwoNodesWithBucket is newTwoNodes without a shared volume.
+// newTwoNodesWithBucket starts two nodes, and installs the chart with its store in a bucket and no shared volume.
 func newTwoNodesWithBucket(t *testing.T, bindMounts map[string]string) (twoNodes, *bucketStore) {
 	c, bucket := startTwoNodes(t, bindMounts), startBucketStore(t)
 	c.replaceVolume(t, bucket)

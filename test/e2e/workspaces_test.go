@@ -232,7 +232,7 @@ func awaitHandover(t *testing.T, tasks []task) {
 	}
 }
 
-// stayTerminating is an argument of endTasks.
+// stayTerminating returns a check that every task is still terminating.
 func stayTerminating(t *testing.T, tasks []task) func([]*hang) {
 	return func([]*hang) {
 		for _, k := range tasks {

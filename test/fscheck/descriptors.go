@@ -224,7 +224,7 @@ func (c *worker) storeFailed(f *file) {
 	}
 }
 
-// placed is that a file in place is known to be in the store as it is.
+// placed records that the backend holds the file's current content, if the filesystem writes in place.
 func (c *worker) placed(f *file) {
 	if !c.InPlace {
 		return

@@ -65,7 +65,7 @@ type Options struct {
 	// as in "read removed".
 	MayRefuse func(operation string, err syscall.Errno) bool
 
-	// MayFail is like MayRefuse, but the failed operation may have taken effect.
+	// MayFail reports whether an operation may fail with err at any time, although it may have taken effect.
 	MayFail func(operation string, err syscall.Errno) bool
 
 	// InjectFault, if not nil, starts a fault such as a hanging server or truncated responses. end

@@ -157,7 +157,7 @@ func perhapsMoved(from, to *name) {
 	from.doubt = true
 }
 
-// mayHave is that a name may have these contents, or come to have them.
+// mayHave records contents that may appear under the name, now or later.
 func (n *name) mayHave(all []content) {
 	for _, c := range all {
 		if !c.gone {

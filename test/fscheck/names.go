@@ -226,7 +226,7 @@ func (c *worker) moved(from, to *name) {
 	c.placed(to.file)
 }
 
-// gone is that a name in place leads to nothing, and that nothing brings it back.
+// gone records that a name is definitely removed, if the filesystem writes in place.
 func (c *worker) gone(n *name) {
 	if c.InPlace {
 		n.may, n.doubt = []content{{gone: true}}, false

@@ -37,7 +37,7 @@ type HTTPS struct {
 	BeforeUploadPack func(r *http.Request)
 	// ListenAddr is the address to listen on. The zero value picks a free loopback port.
 	ListenAddr netip.AddrPort
-	// BeforeReject is like BeforeUploadPack for requests that fail authentication.
+	// BeforeReject, if set, is called before the server rejects a request that fails authentication.
 	BeforeReject func(r *http.Request)
 
 	server *httptest.Server

@@ -43,7 +43,7 @@ func (r *Repository) Git(args ...string) string {
 	return r.GitWithStdin("", args...)
 }
 
-// GitWithStdin is like Git, with input on git's standard input.
+// GitWithStdin runs git in the repository with input on its standard input, and returns its output.
 func (r *Repository) GitWithStdin(input string, args ...string) string {
 	r.t.Helper()
 	cmd := exec.Command("git", args...)

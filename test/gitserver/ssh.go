@@ -45,8 +45,8 @@ func StartSSH(t testing.TB, root string) *SSH {
 	return startSSH(t, root, "AcceptEnv GIT_PROTOCOL")
 }
 
-// StartSSHProtocolV0 is like StartSSH, but the server ignores GIT_PROTOCOL, as sshd does by
-// default, and so uses protocol version 0.
+// StartSSHProtocolV0 starts an SSH server that ignores GIT_PROTOCOL, as sshd does by default, and so uses protocol
+// version 0.
 func StartSSHProtocolV0(t testing.TB, root string) *SSH {
 	t.Helper()
 	return startSSH(t, root, "#")

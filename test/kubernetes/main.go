@@ -1,6 +1,5 @@
-// Command kubernetes is etcd, kube-apiserver, kubelet, kube-controller-manager,
-// kube-scheduler and kubectl in one program, chosen by the name it is called
-// by: for the tests, one link and one file instead of six.
+// Command kubernetes combines etcd, kube-apiserver, kubelet, kube-controller-manager, kube-scheduler and kubectl, so
+// that the tests link one binary instead of six. The name that it is called by selects the program.
 package main
 
 import (

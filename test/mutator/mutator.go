@@ -1,6 +1,6 @@
-// Package mutator changes an existing directory tree with random operations. Package fscheck checks file
-// data in an empty directory; this one is for overlay filesystems, where the hard cases are renaming,
-// replacing and deleting what a lower layer has.
+// Package mutator changes an existing directory tree with random operations. Package fscheck checks file data in an
+// empty directory; this package is for overlay filesystems, where the hard cases are renaming, replacing and deleting
+// what a lower layer contains.
 package mutator
 
 import (

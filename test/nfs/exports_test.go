@@ -378,7 +378,7 @@ func outlives(t *testing.T) {
 	must(t, p.Ctr.Drop(h))
 }
 
-// mountAndEnd is roleAgent.
+// mountAndEnd mounts the export as an agent would, in a process that then exits (roleAgent).
 func mountAndEnd(args []string) error {
 	tree, err := beneath.OpenRoot(args[0])
 	if err != nil {

@@ -1,8 +1,7 @@
-// Package nfs has tests of the kind nfs on a real client and a real server: those
-// of a kernel in a virtual machine, because the kernel that runs the tests may have
-// neither.
+// Package nfs tests the kind nfs with the kernel's NFS client and server. Both run in a virtual machine, because the
+// host's kernel may lack them.
 //
-// One machine is one story of several chapters. It has three networks:
+// Each machine runs several test cases in sequence, and is set up with three networks:
 //
 //   - the node's own, where the server listens on loopback;
 //   - that of the process with the agent, in which there is nothing at all, not even

@@ -144,7 +144,7 @@ func socket(host string, port int) (fd int, at unix.Sockaddr, err error) {
 	return fd, at, err
 }
 
-// loadModule does what modprobe does on a node.
+// loadModule loads the kernel module in the file at path.
 func loadModule(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -1,6 +1,5 @@
-// Command s3server serves S3 over a directory on this machine, for tests: a real
-// implementation of the protocol, sessions that expire after seconds, counts of
-// what was asked, and faults on request.
+// Command s3server serves a local directory over the S3 protocol, for tests. It issues sessions that expire after
+// seconds, counts requests, and injects faults on demand.
 //
 // When it is ready it prints one line of JSON, [ready], and it serves until its
 // standard input ends, so that it cannot outlive the test that started it. A

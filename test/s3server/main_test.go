@@ -100,7 +100,7 @@ func (s *server) control(method, path string, result any) {
 // client returns a client that neither retries nor times out.
 func (s *server) client(c credentials) *s3.Client { return s.clientWithTimeout(c, 0) }
 
-// clientWithTimeout is like client, but limits the wait for response headers.
+// clientWithTimeout returns an S3 client that waits a limited time for response headers.
 func (s *server) clientWithTimeout(c credentials, wait time.Duration) *s3.Client {
 	transport := &http.Transport{ResponseHeaderTimeout: wait}
 	if s.CA != "" {

@@ -1,8 +1,8 @@
 // Package s3test runs test/s3server, a real S3 server whose sessions end after
 // seconds, and builds the program that serves a bucket as a filesystem.
 //
-// Both have modules of their own, so both are built as programs: those that
-// NODE_MOUNTS_S3SERVER and NODE_MOUNTS_S3 name are used where they are set.
+// Both are separate modules, so they are built as executables. NODE_MOUNTS_S3SERVER and NODE_MOUNTS_S3 can name
+// prebuilt executables instead.
 package s3test
 
 import (

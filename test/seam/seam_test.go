@@ -1,7 +1,6 @@
-// Package seam_test holds what writes grants against what reads them. The reader
-// drops what it cannot use, so that one bad entry does not affect the others; and so a
-// field that only one side knows would be missing from a sandbox without an error
-// anywhere. These tests give the writer's own output to the agent's own reader.
+// Package seam_test checks that the writers of grants and the agent agree on the format. The agent drops what it cannot
+// use, so that one bad entry does not affect the others. A field that only one side knows would therefore be lost
+// without an error. These tests pass the writer's real output to the agent's real parser.
 package seam_test
 
 import (

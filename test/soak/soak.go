@@ -1,4 +1,4 @@
-// Package soak lets a test do more in `make soak` than it does for every change.
+// Package soak lets a test run at a larger size in `make soak` than in ordinary test runs.
 //
 // Each top-level test that uses this package, or that is too slow for every change, names the part of `make soak` that
 // runs it. The directive goes into its doc comment:

@@ -129,7 +129,7 @@ func (f *Front) SetBandwidth(bandwidth int64) {
 	f.bandwidth = bandwidth
 }
 
-// NoFaults is an argument of SetFaults that ends all faults.
+// NoFaults lets every request pass. Pass it to SetFaults to end all faults.
 func NoFaults(Request) Fault { return None }
 
 // Always returns an argument of SetFaults for an outage.

@@ -226,7 +226,7 @@ func newSlowStorage(t *testing.T, dir string) *slowStorage {
 	return s
 }
 
-// Lookup is asked at each way into the folder: nothing of it is cached.
+// Lookup blocks while the gate is closed. Its results are not cached, so every path lookup reaches it.
 func (s *slowStorage) Lookup(_ context.Context, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
 	s.mu.Lock()
 	gate := s.gate

@@ -81,7 +81,7 @@ func killedBetweenSystemCalls(t *testing.T, c *cluster) {
 	}
 }
 
-// unneeded are watched calls of which one does what the other would.
+// unneeded returns watched system calls that can replace each other, so a run need not make both.
 func unneeded() []string { return []string{"fchmodat", "fchmodat2"} }
 
 func beginShort(t *testing.T, c *cluster, point string) *life {
@@ -93,7 +93,7 @@ func beginShort(t *testing.T, c *cluster, point string) *life {
 	return l
 }
 
-// folders are owner and mode of what was made.
+// folders returns the owner and mode of the directories that the agent created.
 func (l *life) folders() map[string]string {
 	l.t.Helper()
 	out := make(map[string]string)

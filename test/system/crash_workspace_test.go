@@ -106,7 +106,8 @@ func (p *cowPod) requestPromotion() (done func() bool) {
 	return p.handOver(head)
 }
 
-// requestRewind is like requestSave, for a rewind to the checkpoint with this number.
+// requestRewind acts as the controller: it requests a rewind to the checkpoint target, and returns a function that
+// reports whether the rewind has ended.
 func (p *cowPod) requestRewind(target int64) (done func() bool) {
 	head, err := p.inStore(workspaceRef).RequestRewind(p.t.Context(), target)
 	must(p.t, err)

@@ -56,7 +56,7 @@ func (c *cluster) node(t *testing.T) *node {
 	return c.nodeWith(t, agentRules())
 }
 
-// nodeWith is node with other rights for its agent.
+// nodeWith creates a simulated node whose agent gets the given RBAC rules.
 func (c *cluster) nodeWith(t *testing.T, rules []rbacv1.PolicyRule) *node {
 	t.Helper()
 	name := fmt.Sprintf("n-%08x", rand.Uint32())
@@ -202,13 +202,13 @@ func at(table []mnt.Mount, point string) int {
 	return count
 }
 
-// eventually is [await.NoError] for a check that describes what is wrong, or returns "".
+// eventually polls until check returns "", and fails the test with the last problem after a timeout.
 func eventually(t testing.TB, what string, check func() (problem string)) {
 	t.Helper()
 	await.NoError(t, what, asError(check))
 }
 
-// throughout is [await.Throughout] for such a check.
+// throughout fails the test if check returns a problem at any time during period.
 func throughout(t testing.TB, period time.Duration, check func() (problem string)) {
 	t.Helper()
 	await.Throughout(t, period, "nothing changes", asError(check))

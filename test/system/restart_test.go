@@ -26,9 +26,8 @@ func manyRestarts(t *testing.T, c *cluster) {
 	restart(t, c, t.TempDir(), func(*node) agentOptions { return agentOptions{} })
 }
 
-// overlappingRestarts is the same for an agent in whose namespace every host path
-// is there more than once: the agent's own folder lies in what is mounted as
-// kubelet's, and all of it is mounted once more as the host's root.
+// overlappingRestarts kills and restarts an agent in whose namespace every host path is mounted more than once: the
+// agent's own folder lies in what is mounted as kubelet's, and all of it is mounted once more as the host's root.
 func overlappingRestarts(t *testing.T, c *cluster) {
 	// The test's own temporary folder is private, so these are the agent's alone.
 	dir := t.TempDir()

@@ -31,8 +31,7 @@ const (
 	bindsEnv = "NODE_MOUNTS_BINDS"      // "from:to,…", made in its namespace first
 )
 
-// agentRole is node-mounts-agent with its own flags, made of the same parts, each
-// of which notifies the tracer of its calls.
+// agentRole runs node-mounts-agent, with its components wrapped so that they notify the tracer of their calls.
 func agentRole() int {
 	w, err := newTracer(os.Getenv(traceEnv), os.Getenv(dieEnv), os.Getenv(armEnv))
 	if err == nil {

@@ -1,4 +1,4 @@
-// Package textlog collects what is written at the same time as a test reads it.
+// Package textlog provides a text buffer that a test can read while other goroutines write to it.
 package textlog
 
 import (

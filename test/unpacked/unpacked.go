@@ -1,5 +1,5 @@
-// Package unpacked finds programs of Debian that tests use and this machine need not have:
-// make unpacks them into a folder (tools/debs).
+// Package unpacked locates the Debian programs that tests use. make unpacks them into a directory (tools/debs), so they
+// need not be installed.
 package unpacked
 
 import (

@@ -85,8 +85,8 @@ func TestOldKernelIsDetected(t *testing.T) {
 	}
 }
 
-// rowsAbout are verify's rows about the kernel, the mounts and SELinux, of a cluster
-// whose only agent reports these facts.
+// rowsAbout returns verify's rows about the kernel, the mounts and SELinux, of a cluster whose only agent reports these
+// facts.
 func rowsAbout(f nodeview.Facts) []verify.Result {
 	var rows []verify.Result
 	for _, r := range verify.Evaluate(verify.Facts{Responses: verify.Fetched[[]agentclient.Response]{Value: []agentclient.Response{{

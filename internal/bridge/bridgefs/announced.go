@@ -76,7 +76,7 @@ func (t *nodeTable) announce(dir *node, name string, v version) {
 	t.announcedCount += len(dir.announced)
 }
 
-// announceVersion is like announce, unless the name has been given to another file.
+// announceVersion updates the version that was announced for an entry, if the name still refers to the same file.
 func (t *nodeTable) announceVersion(d dentry, v version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

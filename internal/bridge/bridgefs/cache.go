@@ -429,7 +429,8 @@ func (c *metadataCache) isCurrent(attr *wire.Attributes) bool {
 	return file != nil && !file.uncertain && sameVersion(&file.attr, attr)
 }
 
-// hasSameContent is like isCurrent, but ignores the changes that a rename or an unlink makes.
+// hasSameContent reports whether attr matches the cached size and mtime of its file. A rename or an unlink changes
+// neither.
 func (c *metadataCache) hasSameContent(attr *wire.Attributes) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

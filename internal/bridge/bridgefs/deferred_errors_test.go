@@ -25,7 +25,7 @@ func (fullDisk) WrapChild(_ context.Context, child fs.InodeEmbedder) fs.InodeEmb
 	return fullDisk{child.(*fs.LoopbackNode)}
 }
 
-// writeOnFullDisk is start with the laptop's folder on such a disk, and a file that was written there.
+// writeOnFullDisk shares a folder on a fullDisk, and returns an open file that was written through the mount.
 func writeOnFullDisk(t *testing.T) (*chain, *os.File) {
 	t.Helper()
 	disk := t.TempDir()

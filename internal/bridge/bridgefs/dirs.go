@@ -111,7 +111,7 @@ func (f *filesystem) ensureListed(from caller, sess *session, n *node) {
 	f.listOnce(from, sess, n)
 }
 
-// listOnce is ensureListed without prefetching.
+// listOnce lists a directory into the cache if necessary. It prefetches nothing.
 func (f *filesystem) listOnce(from caller, sess *session, n *node) {
 	listing := sess.cache.listingLock(n.fileID)
 	if err := listing.acquire(from); err != nil {
@@ -168,7 +168,7 @@ func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 	return fuse.OK
 }
 
-// callWithTarget is like call, for requests that also have a target directory.
+// callWithTarget sends a request about the node at, with to as its target directory, and waits for the reply.
 func (f *filesystem) callWithTarget(from caller, at, to *node, req *wire.Request) (*wire.Reply, error) {
 	var err error
 	req.To, err = f.nodes.pathRef(to)

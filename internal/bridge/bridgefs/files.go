@@ -81,7 +81,7 @@ func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, 
 	return f.addHandle(h)
 }
 
-// newLazyHandle is like newHandle for a read-only handle that is not yet open on the client.
+// newLazyHandle registers a read-only handle that is not yet open on the client, and returns its number.
 func (f *filesystem) newLazyHandle(n *node, writeErr *writeError) uint64 {
 	h := &handle{node: n, flags: wire.FlagRead, errAtOpen: writeErr, opening: newLock()}
 	f.nodes.addHandle(h)

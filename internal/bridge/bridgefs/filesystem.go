@@ -254,7 +254,7 @@ func (f *filesystem) call(from caller, n *node, req *wire.Request) (*wire.Reply,
 	return f.callIn(from, f.remote.current(), n, req)
 }
 
-// callIn is like call, but in the given session.
+// callIn sends a request about a node in the given session, and waits for the reply.
 func (f *filesystem) callIn(from caller, sess *session, n *node, req *wire.Request) (*wire.Reply, error) {
 	if sess == nil {
 		return nil, errDisconnected

@@ -39,7 +39,7 @@ func (f *foreignFS) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint
 	return f.LoopbackNode.Open(ctx, flags)
 }
 
-// startOnForeignFS is start, with the laptop's folder on such a disk.
+// startOnForeignFS shares and mounts a folder that is on a foreignFS.
 func startOnForeignFS(t *testing.T, fetching time.Duration) *chain {
 	t.Helper()
 	root, err := fs.NewLoopbackRoot(t.TempDir())

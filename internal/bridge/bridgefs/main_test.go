@@ -88,7 +88,7 @@ func start(t testing.TB, delay time.Duration, options ...option) *chain {
 	return startIn(t, t.TempDir(), delay, options...)
 }
 
-// startIn is start for a folder that is there.
+// startIn shares the existing folder laptop through a new relay, and mounts it.
 func startIn(t testing.TB, laptop string, delay time.Duration, options ...option) *chain {
 	t.Helper()
 	key := []byte(rand.Text())

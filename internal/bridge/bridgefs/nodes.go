@@ -196,7 +196,7 @@ func (t *nodeTable) fileRef(n *node, sess *session) (wire.FileRef, error) {
 	return ref, nil
 }
 
-// pathRef is like fileRef, but never uses a handle.
+// pathRef returns a reference to a node by its last known path, never by a handle.
 func (t *nodeTable) pathRef(n *node) (wire.FileRef, error) { return t.fileRef(n, nil) }
 
 // path returns the node's last known path, or false if it is unlinked. Renames on the client can

@@ -112,7 +112,7 @@ func (c *blockCache) get(key blockKey) *block {
 	return c.getLocked(key)
 }
 
-// getOrFetch is like get, but starts fetching a missing block in the background.
+// getOrFetch returns a block from the cache. If the block is missing, it starts fetching it in the background.
 func (c *blockCache) getOrFetch(key blockKey, fetch func() (*wire.Reply, error)) *block {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"github.com/datalayer/node-mounts/test/await"
 )
 
-// startOnCoarseTimeFS is start, with the laptop's folder on a disk that notes times in whole seconds, and not
-// when a file was made. Where there are no loop devices, it is on this machine's own disk.
+// startOnCoarseTimeFS shares and mounts a folder whose filesystem stores times in whole seconds, and no birth times.
+// Without loop devices, it falls back to this machine's own disk.
 func startOnCoarseTimeFS(t *testing.T) *chain {
 	t.Helper()
 	image, disk := filepath.Join(t.TempDir(), "image"), t.TempDir()

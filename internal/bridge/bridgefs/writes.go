@@ -223,7 +223,7 @@ func (w *writeQueue) checkErrorLocked(h *handle) error {
 	return w.lastErr.err
 }
 
-// checkErrorForWrite is checkError for write. It returns no error that h has already reported.
+// checkErrorForWrite returns the last write error since h was opened, unless h has already reported that error.
 func (w *writeQueue) checkErrorForWrite(h *handle) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -233,8 +233,8 @@ func (w *writeQueue) checkErrorForWrite(h *handle) error {
 	return w.checkErrorLocked(h)
 }
 
-// checkErrorForSync is checkError for fsync. It also returns an error from before h was opened, if
-// no fsync has reported that yet.
+// checkErrorForSync returns the last write error since h was opened, for fsync. It also returns an error from before h
+// was opened, if no fsync has reported that yet.
 func (w *writeQueue) checkErrorForSync(h *handle) error {
 	w.mu.Lock()
 	if w.lastErr != nil && !w.lastErr.synced {

@@ -108,7 +108,7 @@ func (c *Conn) Close() {
 	c.writer.Wait()
 }
 
-// Shutdown is like Close, but first tells the peer not to wait for another connection.
+// Shutdown notifies the peer that no reconnect will follow, and closes the connection.
 func (c *Conn) Shutdown() {
 	timer := time.AfterFunc(shutdownTimeout, c.Close)
 	defer timer.Stop()

@@ -126,7 +126,7 @@ func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request, c caller)
 	})
 }
 
-// addBridge is registry.add, but at a limit the bridge takes the place of an abandoned one of its owner.
+// addBridge registers a bridge. If a limit is reached, it revokes abandoned bridges of the same owner to make room.
 func (r *Relay) addBridge(b admin.Bridge, creator caller) error {
 	for {
 		err := r.bridges.add(b, creator, r.settings.Limits)

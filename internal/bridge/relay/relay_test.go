@@ -75,7 +75,7 @@ func connectBoth(t *testing.T, b admin.CreateResponse) (client, mount *conn.Conn
 	return connectBothVia(t, b.RelayURL, b)
 }
 
-// connectBothVia is like connectBoth, but the client reaches the relay at url.
+// connectBothVia connects both peers of a bridge. The client reaches the relay at url.
 func connectBothVia(t *testing.T, url string, b admin.CreateResponse) (client, mount *conn.Conn) {
 	t.Helper()
 	type end struct {

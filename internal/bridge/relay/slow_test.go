@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// connectBothSlowly is like connectBoth, but limits the client's link to rate bytes per second.
+// connectBothSlowly connects both peers of a new bridge, and limits the client's link to rate bytes per second.
 func connectBothSlowly(t *testing.T, rate int) (client, mount *conn.Conn) {
 	t.Helper()
 	b := bridge(t, start(t, settings()))

@@ -82,8 +82,8 @@ func TestARelayCanChangeNothing(t *testing.T) {
 	}
 }
 
-// forward is between an end and the relay. From the fourth sealed message on, the handshake
-// being the first, it tampers with what the mount sends.
+// forward proxies the connection between a peer and the relay. From the fourth sealed message on, the handshake being
+// the first, it tampers with what the mount sends.
 func forward(w http.ResponseWriter, req *http.Request, to string, tamper func(int, []byte, []byte) [][]byte) {
 	near, err := websocket.Accept(w, req, nil)
 	if err != nil {

@@ -28,7 +28,7 @@ type Bridge interface {
 	fuse.RawFileSystem
 	// FileID returns the identity of a node, which outlasts its node ID, renames and reconnects.
 	FileID(nodeID uint64) wire.FileID
-	// ChildID is like FileID, for a name that the kernel has looked up. It returns zero for any other.
+	// ChildID returns the identity of a directory's child, or zero if the kernel has not looked up that name.
 	ChildID(dirID uint64, name string) wire.FileID
 	// Path returns the path of a node relative to the shared folder, or false if it is unlinked.
 	Path(nodeID uint64) (string, bool)

@@ -106,7 +106,8 @@ func (a *approvals) decide(local string, isAllowed bool) {
 	a.question = nil
 }
 
-// dispatchAsking is dispatch, repeated after each decision of the user. It waits without any lock.
+// dispatchAsking handles a request. If the request needs the user's approval, it asks, waits without holding a lock,
+// and tries again.
 func (s *session) dispatchAsking(req *wire.Request, reply *wire.Reply) error {
 	var question, previous <-chan struct{}
 	start := time.Now()

@@ -7,7 +7,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// newEntry is [session.newPath] for a path that must not be protected either.
+// newEntry returns the local path for a new directory entry. It fails if the path is excluded or protected, or if there
+// is no space for the entry.
 func (s *session) newEntry(op wire.Operation, in wire.FileRef, name string, typ wire.FileType) (string, error) {
 	local, err := s.newPath(in, name, typ)
 	if err != nil {

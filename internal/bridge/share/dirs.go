@@ -104,7 +104,7 @@ func (s *session) child(in wire.FileRef, name string) (wire.FileRef, error) {
 	return wire.FileRef{Path: path.Join(in.Path, name)}, nil
 }
 
-// resolveChild is [session.resolve] for a name in a directory.
+// resolveChild returns the local path and the attributes of a name in a directory.
 func (s *session) resolveChild(in wire.FileRef, name string) (string, wire.Attributes, error) {
 	at, err := s.child(in, name)
 	if err != nil {

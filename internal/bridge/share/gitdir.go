@@ -95,7 +95,7 @@ func (f *Folder) isOwn(local string) bool {
 	return ok && slices.Contains(f.knownLinks(id, local), local)
 }
 
-// forbidsInGitDir is [protection.forbids] for a path relative to a Git directory.
+// forbidsInGitDir reports whether an operation is refused on a path that is relative to a Git directory.
 func (p protection) forbidsInGitDir(op wire.Operation, names []string, typ wire.FileType) bool {
 	isRemoval := op == wire.OpUnlink || op == wire.OpRmdir
 	switch {
@@ -116,7 +116,7 @@ func (p protection) forbidsInGitDir(op wire.Operation, names []string, typ wire.
 	return !matchesAny(gitData, withoutLock(names)...)
 }
 
-// forbidsStaging is [protection.forbidsInGitDir] for a staging file, see isStaging.
+// forbidsStaging reports whether an operation is refused on a staging file (see isStaging).
 func (p protection) forbidsStaging(op wire.Operation, names []string) bool {
 	// An editor may reuse an existing file with a name such as todo.tmp.
 	isPredictable := matchesAny("*/*todo*", names...) && !matchesAny(gitTodoLists, withoutLock(names)...)

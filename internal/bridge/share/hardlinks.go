@@ -119,8 +119,8 @@ func (f *Folder) checkLinks(local string, attr wire.Attributes) error {
 	return nil
 }
 
-// checkOpenFile is checkModify for an open file, which the user may have linked or moved since open.
-// Only Linux can tell where it is now. The caller holds renameMu.
+// checkOpenFile returns an error if an open file must not be changed in place. The user may have linked or moved the
+// file since it was opened. Only Linux can tell where it is now. The caller holds renameMu.
 func (f *Folder) checkOpenFile(file *os.File) error {
 	local, attr, err := f.checkOpenLinks(file)
 	if err != nil {

@@ -242,7 +242,7 @@ func (s *session) notify(n *wire.Notification) {
 	_ = s.conn.Send(wire.Message{Type: wire.MsgNotification, Body: n.Encode(nil)})
 }
 
-// locate is [Folder.locate] for a watched directory.
+// locate returns the current path of a watched directory, and whether that path is still shared.
 func (s *session) locate(w *watchedDir) (at string, isShared bool) {
 	dir, err := w.root.Open(".")
 	if err != nil {

@@ -258,7 +258,8 @@ func (f *Folder) prepareRename(from, to string, typ wire.FileType) error {
 	return f.checkMovedTree(filepath.ToSlash(from), to, source, target)
 }
 
-// checkMovedTree is prepareRename for everything in a directory. from is slash-separated.
+// checkMovedTree refuses the rename of a directory if any file in it is protected, or would become protected. from is
+// slash-separated.
 func (f *Folder) checkMovedTree(from, to string, source, target protection) error {
 	const anyType = 0
 	return f.walk(from, func(at string, isDir bool) error {

@@ -48,7 +48,7 @@ func (f *Folder) report(format string, args ...any) {
 	}
 }
 
-// refuse is like report, and returns EACCES.
+// refuse reports to the user why a request fails, and returns EACCES.
 func (f *Folder) refuse(format string, args ...any) error {
 	f.report(format, args...)
 	return syscall.EACCES

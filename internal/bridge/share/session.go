@@ -217,7 +217,7 @@ func (s *session) execute(req *wire.Request) *wire.Reply {
 	return reply
 }
 
-// wireError is [wire.ErrorOf] with the systemErrors.
+// wireError converts an error to its wire form, including the platform's own errors in systemErrors.
 func wireError(err error) wire.Error {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	if translated, ok := systemErrors[errno]; ok {

@@ -29,7 +29,7 @@ func lstat(root *os.Root, local string) (wire.Attributes, error) {
 	return lstatAt(root, dir, filepath.Base(local))
 }
 
-// lstatAt is lstat for a name in an open directory.
+// lstatAt returns the attributes of a name in an open directory, without following symlinks.
 func lstatAt(_ *os.Root, dir *os.File, name string) (wire.Attributes, error) {
 	return statx(dir, name, unix.AT_SYMLINK_NOFOLLOW)
 }

@@ -27,7 +27,7 @@ func (*watcher) close()                                         {}
 func allocate(_ *os.File, _, _ int64) error                     { return errors.ErrUnsupported }
 func flush(f *os.File) error                                    { return fsync(f) }
 
-// lstatAt is lstat for a name in an open directory.
+// lstatAt returns the attributes of a name in an open directory, without following symlinks.
 func lstatAt(root *os.Root, _ *os.File, name string) (wire.Attributes, error) {
 	return lstat(root, name)
 }

@@ -83,7 +83,8 @@ func writeData(f *os.File, req *wire.Request) error {
 	})
 }
 
-// fsync is fsync(2). FlushFileBuffers needs write access, so a directory or a read-only handle is reopened.
+// fsync flushes a file or a directory to disk. FlushFileBuffers needs write access, so a directory or a read-only
+// handle is reopened.
 func fsync(f *os.File) error {
 	if err := f.Sync(); !errors.Is(err, windows.ERROR_ACCESS_DENIED) {
 		return err

@@ -9,9 +9,9 @@
 //
 // Messages are sent in frames, see [Frames].
 //
-// A session lasts across connections, and executes each request at most once. As in NFSv4.1 (RFC
-// 8881, section 2.10.6), a request occupies a slot, its ID modulo [Slots], until the mount has the
-// reply. The client remembers the last reply in each slot, and returns it for a repeated ID.
+// A session lasts across connections, and executes each request at most once. As in NFSv4.1 (RFC 8881, section 2.10.6),
+// a request occupies a slot, its ID modulo [Slots], until the mount receives the reply. The client remembers the last
+// reply in each slot, and returns it for a repeated ID.
 package wire
 
 import (
@@ -335,7 +335,7 @@ func encodeBytes[T string | []byte](b []byte, number uint64, value T) []byte {
 // tagBytes is the bit of a tag that marks a field of bytes.
 const tagBytes = 1
 
-// appendBytesField is like encodeBytes, but does not omit an empty value.
+// appendBytesField appends a length-prefixed field to b, even if the value is empty.
 func appendBytesField[T string | []byte](b []byte, number uint64, value T) []byte {
 	b = binary.AppendUvarint(b, number<<1|tagBytes)
 	b = binary.AppendUvarint(b, uint64(len(value)))

@@ -27,8 +27,8 @@ func Parse(data []byte) (Config, error) {
 	return c, err
 }
 
-// ParseAnyVersion is like Parse, but ignores unknown keys and validates nothing, so that the CLI
-// can read the file of an agent of another version.
+// ParseAnyVersion decodes a configuration file over the defaults. It ignores unknown keys and validates nothing, so
+// that the CLI can read the file of an agent of another version.
 func ParseAnyVersion(data []byte) (Config, error) {
 	c := Default()
 	err := yaml.Unmarshal(data, &c)

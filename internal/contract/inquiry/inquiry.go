@@ -1,15 +1,16 @@
-// Package inquiry has what the workspace controller and the node agents exchange when the Pod of a workspace is gone, so
-// that its annotations cannot carry it (docs/adr/0054 and 0067). It goes through files in [Dir] of the store.
+// Package inquiry defines the messages that the workspace controller and the node agents exchange after a workspace's
+// Pod is gone, when annotations can no longer carry them (docs/adr/0054 and 0067). The messages are files in [Dir] of
+// the store.
 //
-// An inquiry asks an agent whether it still has its copy of a workspace. A node that was replaced under the same name
+// An inquiry asks an agent whether it still holds its copy of a workspace. A node that was replaced under the same name
 // does not, and would otherwise keep the workspace locked for ever. The files are:
 //
 //	AGENT_NODE_POD_WRITER.asked.0-RANDOM     created by the controller
 //	AGENT_NODE_POD_WRITER.present.N-RANDOM   created by the agent if it has the copy; the highest N counts
 //	AGENT_NODE_POD_WRITER.missing.N-RANDOM   created by the agent if it does not
 //
-// The controller deletes old ones, unless their writer still has a workspace. No name is used twice, so a deletion that
-// arrives late harms nothing.
+// The controller deletes old files, unless their writer still holds a workspace's lock. No name is used twice, so a
+// deletion that arrives late harms nothing.
 package inquiry
 
 import (

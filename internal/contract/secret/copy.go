@@ -24,7 +24,8 @@ func (c Copy) Name(podUID string) string {
 	return CopyName(podUID, "-"+c.OwnerID+"-"+c.Original)
 }
 
-// ParseCopy is the inverse of [Copy.Name]. If name is not that of a copy, it returns it as the original.
+// ParseCopy extracts the original name and the owner from the name of a Secret's copy. Any other name is returned as
+// the original, with isCopy false.
 func ParseCopy(podUID, name string) (c Copy, isCopy bool) {
 	c.Original, isCopy = strings.CutPrefix(name, CopyName(podUID, ""))
 	if rest, hasOwner := strings.CutPrefix(c.Original, "-"); isCopy && hasOwner {

@@ -1,5 +1,5 @@
 // Package storedir defines where the store is on the first shared volume. In a bucket, the prefix of its URL takes the
-// place of Root. Each snapshot and workspace has a directory, whose content package records describes:
+// place of Root. Each snapshot and workspace owns a directory, whose content package records describes:
 //
 //	.node-mounts/store/NAMESPACE/ID
 //

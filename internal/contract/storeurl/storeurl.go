@@ -87,7 +87,7 @@ func Parse(text string) (URL, error) {
 	return u, nil
 }
 
-// ParseOptional is Parse for a setting that may be empty, for which it returns the zero URL.
+// ParseOptional parses a store's URL, and returns the zero URL for an empty text.
 func ParseOptional(text string) (URL, error) {
 	if text == "" {
 		return URL{}, nil

@@ -1,5 +1,5 @@
-// Package access decides whether an object may use its MountPolicy at all. Package policy
-// decides which mounts that allows.
+// Package access decides whether an object may use its MountPolicy at all. Package policy decides which mounts the
+// MountPolicy allows.
 package access
 
 import (

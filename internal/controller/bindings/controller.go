@@ -251,13 +251,14 @@ func specChanged(before, after client.Object) bool {
 
 type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
 
-// enqueue is like handler.EnqueueRequestsFromMapFunc, but ignores the initial list, because everything is
+// enqueue returns a handler that queues the requests from mapFunc. It ignores the initial list, because everything is
 // reconciled at startup.
 func enqueue(mapFunc handler.MapFunc) handler.Funcs {
 	return enqueueAfter(func(ctrl.Request) time.Duration { return 0 }, mapFunc)
 }
 
-// enqueueAfter is like enqueue, but delays the requests, so that a burst of events causes one reconcile.
+// enqueueAfter returns a handler that queues the requests from mapFunc after a delay, so that a burst of events causes
+// one reconcile. It ignores the initial list.
 func enqueueAfter(delay func(ctrl.Request) time.Duration, mapFunc handler.MapFunc) handler.Funcs {
 	add := func(ctx context.Context, q queue, objects ...client.Object) {
 		for _, o := range objects {

@@ -223,7 +223,8 @@ func (s *shared) diskElsewhere(ctx context.Context, pod client.ObjectKey, user s
 	return s.diskElsewhereLocked(ctx, pod, user)
 }
 
-// diskElsewhereLocked is diskElsewhere for a caller that holds s.reservations.mu. It also drops ended reservations.
+// diskElsewhereLocked returns the bytes that are charged to or reserved for a user in the namespace's other Pods, and
+// drops ended reservations. The caller holds s.reservations.mu.
 func (s *shared) diskElsewhereLocked(ctx context.Context, pod client.ObjectKey, user string) (bytes int64) {
 	byName := map[string]int64{}
 	// The reservations come first, so that the Pods listed below have the charges of each one that has ended.

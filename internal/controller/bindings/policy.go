@@ -53,7 +53,8 @@ func (s *shared) permissionOf(o *v1alpha1.MountBinding) permission {
 	return p
 }
 
-// permissionFor is permissionOf for one of the Pods that the object selects.
+// permissionFor returns a binding's permission to mount into one Pod. If the binding selects a SandboxClaim, the
+// permission is pending until the claim is known to own the Pod.
 func (s *shared) permissionFor(o *v1alpha1.MountBinding, pod *corev1.Pod) permission {
 	p := s.permissionOf(o)
 	claim, known := s.claimOf(pod)

@@ -9,8 +9,9 @@
 // Every step can be repeated, so the controller may be killed at any point. It then forgets only the deletions that it
 // has yet to record, whose data is kept until a user purges it.
 //
-// The informers keep only a [Summary] of each object, and mainly trigger reconciles. A decision that is final is based on
-// a read from the API server and on the head in the store. No head is cached (docs/adr/0074).
+// The informers keep only a [Summary] of each object, and mainly trigger reconciles. A decision that is final is based
+// on a read from the API server and on the head, which is the newest record in the store. No head is cached
+// (docs/adr/0074).
 package catalog
 
 import (

@@ -1,6 +1,6 @@
 // Package checks reads all stored data of each Workspace and MountSnapshot, so that damage is found while a backup or a
-// node can still repair it. It commits what it finds, so that a node which keeps the files stores them again, and sets
-// the condition Damaged.
+// node can still repair it. It records damage in the store, so that a node that still holds the files saves them again.
+// It also sets the condition Damaged.
 package checks
 
 import (

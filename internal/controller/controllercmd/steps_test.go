@@ -32,7 +32,7 @@ func (c cluster) runBehind(api http.Handler, args ...string) (kill func()) {
 	return c.runWith(api, append([]string{"--revocation-grace-period=0"}, args...)...)
 }
 
-// runWith is like runBehind, with only the flags that all subcommands have.
+// runWith runs a controller against the handler api, with args and only the flags that all subcommands share.
 func (c cluster) runWith(api http.Handler, args ...string) (kill func()) {
 	c.Helper()
 	return c.runWithEnv(api, nil, args...)

@@ -274,7 +274,7 @@ func (f *fixture) start(t *testing.T, e client.Export, format export.Format, opt
 	return response
 }
 
-// raw is start, and reads the response.
+// raw sends an unvalidated request, and returns the content and the result of the response.
 func (f *fixture) raw(t *testing.T, e client.Export, format export.Format, options string) (string, export.Result) {
 	var content strings.Builder
 	result, err := export.Copy(&content, f.start(t, e, format, options))

@@ -1,5 +1,5 @@
 // Package exports serves MountExports, with the protocol of package export. The leader writes their status and deletes
-// unused ones. Every replica serves requests, and keeps nothing but their number.
+// unused exports. Every replica serves requests, and keeps no state except a count of requests.
 package exports
 
 import (
@@ -219,7 +219,7 @@ func respond(w http.ResponseWriter, err *apierrors.StatusError) {
 	_ = json.NewEncoder(w).Encode(err.ErrStatus) // the client notices
 }
 
-// writeWithKeepAlive is write, and meanwhile sends an empty frame at each keepAliveInterval.
+// writeWithKeepAlive sends the content that a request selects, and meanwhile an empty frame at each keepAliveInterval.
 func (s *Server) writeWithKeepAlive(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (export.Result, error) {
 	written := make(chan struct{})
 	var sending sync.WaitGroup

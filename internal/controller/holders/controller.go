@@ -1,5 +1,5 @@
-// Package holders creates and deletes the holders (package holder) that the grants of Pods need, whoever wrote
-// those grants. It runs two reconcilers:
+// Package holders creates and deletes holder Pods (package holder), which provide the volumes and images that any Pod's
+// grant names. It runs two reconcilers:
 //
 //   - holderReconciler handles one holder.Key. It keeps one holder while a tenant names the key, and finds out
 //     why there is none that runs.
@@ -8,8 +8,8 @@
 //
 // A tenant is a Pod whose grant needs a holder.
 //
-// A holder is always deleted with a grace period of weeks. It then runs on while the agent has it pinned, so no
-// decision of this package takes a volume from under a mount.
+// A holder is always deleted with a grace period of weeks. It keeps running while the agent pins it, so this package
+// can never remove a volume that is still mounted.
 //
 // The state in memory affects only timing: after a restart, an idle holder lingers again and the backoff starts again.
 package holders

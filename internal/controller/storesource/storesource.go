@@ -1,5 +1,5 @@
-// Package storesource gives the workspace controller and the server of exports the store, on the shared volume or in a
-// bucket.
+// Package storesource opens the store, on the shared volume or in a bucket, for the workspace controller and the export
+// server.
 package storesource
 
 import (

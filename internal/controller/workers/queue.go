@@ -1,7 +1,8 @@
 // Package workers provides the queues and the retry intervals of the workspace controller's reconcilers.
 //
-// A start or a sweep finds work for any number of objects, and no user waits for that work. It goes into a backlog, which
-// yields to the requests in the queue. So a user's request waits only for a free worker (docs/adr/0074).
+// A controller start or a periodic sweep finds work for any number of objects, and no user waits for that work. Such
+// work goes into a backlog, which yields to the requests in the queue. So a user's request waits only for a free worker
+// (docs/adr/0074).
 package workers
 
 import (

@@ -1,8 +1,9 @@
-// Package workspaces prepares Workspaces, reports on them, passes their requests on, and delays their deletion.
+// Package workspaces reconciles Workspaces. It prepares their storage, updates their status, forwards their requests to
+// the node agents, and delays their deletion until the final save.
 //
-// A new Workspace gets a directory in the store, or adopts the retained one of its name (prepare.go). A fork also pins a
-// checkpoint of its parent (forks.go). From then on, the node agents lock, save and release the workspace among themselves
-// (docs/adr/0046), so a resume does not wait for the controller.
+// A new Workspace gets a directory in the store, or adopts the retained directory of an earlier Workspace with its name
+// (prepare.go). A fork also pins a checkpoint of its parent (forks.go). From then on, the node agents lock, save and
+// release the workspace among themselves (docs/adr/0046), so a resume does not wait for the controller.
 //
 // # A reconcile
 //

@@ -63,7 +63,7 @@ func (f *workspaces) mountedWithHistory() (w *v1alpha1.Workspace, older, newer r
 	return w, all[0], all[1]
 }
 
-// withHistory is mountedWithHistory after the release.
+// withHistory returns a released workspace, and its checkpoints with the files "old" and "new".
 func (f *workspaces) withHistory() (w *v1alpha1.Workspace, older, newer records.Checkpoint) {
 	f.Helper()
 	w, older, newer = f.mountedWithHistory()
@@ -97,7 +97,7 @@ func (f *workspaces) work(w *v1alpha1.Workspace) (bool, error) {
 	return true, err
 }
 
-// finish is sync with historyWorker.
+// finish alternates between reconciling the workspace and running the history worker, until no work is left.
 func (f *workspaces) finish(w *v1alpha1.Workspace) {
 	f.Helper()
 	for hasWorked := true; hasWorked; {

@@ -32,7 +32,7 @@ func write(dir string, pages []page) error {
 	return nil
 }
 
-// verify is like compare, and also reports generated pages in dir that docgen no longer writes.
+// verify returns an error for each stale page, and for each generated page in dir that docgen no longer writes.
 func verify(dir string, pages []page) error {
 	stale := []error{compare(dir, pages)}
 	known := map[string]bool{}

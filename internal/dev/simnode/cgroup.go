@@ -117,8 +117,8 @@ func (c *sharedContainer) bindCgroupFile(pid int) error {
 	})
 }
 
-// bindCgroupFileInner is bindCgroupFile for a PID in the container's namespace. It returns the PID
-// in the agent's namespace.
+// bindCgroupFileInner fakes /proc/PID/cgroup for a process, given its PID in the container's namespace. It returns the
+// PID in the agent's namespace.
 func (c *sharedContainer) bindCgroupFileInner(inner int) (int, error) {
 	pid, err := c.outerPID(inner)
 	if err != nil {

@@ -208,9 +208,10 @@ func (c *Container) AsUser(uid, gid int) *Container {
 	return &Container{shared: c.shared, via: strconv.Itoa(uid) + ":" + strconv.Itoa(gid), user: &u}
 }
 
-// AsNamespaceCreator is like AsUser, for a process that creates a user namespace. It keeps CAP_SYS_ADMIN, because
-// Ubuntu's AppArmor otherwise denies every mount in the new namespace (kernel.apparmor_restrict_unprivileged_userns).
-// The namespace is the same as an unprivileged user's: uid owns it, and its processes have no capability outside it.
+// AsNamespaceCreator returns a view whose operations run as uid and gid, and can create a user namespace. It keeps
+// CAP_SYS_ADMIN, because Ubuntu's AppArmor otherwise denies every mount in the new namespace
+// (kernel.apparmor_restrict_unprivileged_userns). The namespace is the same as an unprivileged user's: uid owns it, and
+// its processes have no capability outside it.
 func (c *Container) AsNamespaceCreator(uid, gid int) *Container {
 	view := c.AsUser(uid, gid)
 	view.via += "+admin"

@@ -17,7 +17,7 @@ func (c *Container) ReadFile(path string) ([]byte, error) {
 	return resp.Data, err
 }
 
-// WriteFile is like os.WriteFile.
+// WriteFile creates or replaces a file in the container.
 func (c *Container) WriteFile(path string, data []byte, perm fs.FileMode) error {
 	_, err := c.do(request{Op: opWrite, Path: path, Data: data, Mode: uint32(perm)})
 	return err
@@ -30,7 +30,7 @@ func (c *Container) ReadDir(path string) ([]string, error) {
 	return slices.DeleteFunc(resp.Names, func(name string) bool { return name == statusfile.Name || name == statusfile.CoveredName }), err
 }
 
-// Stat is like os.Stat; it follows symlinks.
+// Stat describes a file in the container. It follows symlinks.
 func (c *Container) Stat(path string) (FileInfo, error) {
 	resp, err := c.do(request{Op: opStat, Path: path})
 	if err != nil || resp.Info == nil {

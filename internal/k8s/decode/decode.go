@@ -70,7 +70,8 @@ func Object(data []byte, o metav1.Object) error {
 	return undecodable
 }
 
-// ObjectOrPlaceholder is like [Object], but a placeholder is no error.
+// ObjectOrPlaceholder decodes one object into o. An object with undecodable values becomes a placeholder, without an
+// error.
 func ObjectOrPlaceholder(data []byte, o metav1.Object) error {
 	err := Object(data, o)
 	if _, isPlaceholder := errors.AsType[*Error](err); isPlaceholder {
@@ -82,7 +83,8 @@ func ObjectOrPlaceholder(data []byte, o metav1.Object) error {
 // longExponent matches the end of a quantity such as "1e-12000000", and some harmless text.
 var longExponent = regexp.MustCompile(`[0-9.][eE][+-]?[0-9]{3,}[^-\w]`)
 
-// unmarshal is like replace, but refuses a quantity with a long exponent, whose parsing can take hours.
+// unmarshal overwrites o with the decoded data. It refuses a quantity with a long exponent, whose parsing can take
+// hours.
 //
 // Only the Go type knows which strings are quantities. So a first attempt decodes a copy in which the letter of each
 // such exponent is "f". That is still a valid string, but no longer a valid quantity.

@@ -40,7 +40,7 @@ func GetPod(ctx context.Context, from corev1client.PodsGetter, namespace, name s
 	return p, nil
 }
 
-// IsPodConfirmed is IsConfirmed for a Pod.
+// IsPodConfirmed reports whether err is an API server's own NotFound Status for the named Pod.
 func IsPodConfirmed(err error, name string) bool { return IsConfirmed(err, podsResource, name) }
 
 // IsConfirmed reports whether err is a NotFound Status for this resource and name that an API

@@ -67,9 +67,10 @@ func PredatesLimit(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace) bool {
 	return refusal != nil && CheckUse(p, w.Spec.Access, w) == nil
 }
 
-// CheckSize is [CheckCopy] for giving a workspace its size and its history's budget. While the policy allows the repository
-// that has served its image, the limits for that one apply too. Otherwise the owner could name a repository with higher
-// limits, grow, and return before anything is pulled, which [PredatesLimit] would take for a lowered maxSize.
+// CheckSize decides whether the policy allows a workspace's size and history budget, in bytes or 0 for the default.
+// While the policy allows the repository that has served its image, the limits for that repository apply too. Otherwise
+// the owner could name a repository with higher limits, grow, and return before anything is pulled, which
+// [PredatesLimit] would take for a lowered maxSize.
 func CheckSize(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace, size, historyBudget int64) (Decision, *grant.Refusal) {
 	decision, refusal := CheckCopy(p, w.Spec.Access, w, size, historyBudget)
 	if refusal != nil || CheckUse(p, w.Spec.Access, w) != nil {

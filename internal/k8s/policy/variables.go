@@ -113,7 +113,7 @@ func (v Variables) ExpandSource(kind grant.Kind, text string) (string, error) {
 	return name + path, pathErr
 }
 
-// ExpandName is ExpandSource for the name of a Secret or a MountSnapshot.
+// ExpandName replaces the variables in the name of a Secret or a MountSnapshot. It escapes $(user) for use in a name.
 func (v Variables) ExpandName(text string) (string, error) {
 	return v.expand(text, EscapeUserInName(v.User))
 }

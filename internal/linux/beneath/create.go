@@ -46,9 +46,9 @@ func (e *UnexpectedModeError) Error() string {
 
 func (e *UnexpectedModeError) Unwrap() error { return ErrNotWritable }
 
-// Create is like Open, but creates missing directories, one component at a time. Only newly created
-// directories get owner and HomeMode; existing ones are never modified. If a new directory cannot
-// be made writable for owner, Create removes it and returns ErrNotWritable.
+// Create opens the directory rel inside d, and creates missing directories one component at a time. Only newly created
+// directories get owner and HomeMode; existing ones are never modified. If a new directory cannot be made writable for
+// owner, Create removes it and returns ErrNotWritable.
 func (d *Dir) Create(rel string, owner Owner) (*Dir, error) {
 	if err := ValidatePath(rel); err != nil {
 		return nil, &fs.PathError{Op: "mkdirat", Path: path.Join(d.path, rel), Err: err}
@@ -89,7 +89,7 @@ func (d *Dir) openOrMkdir(name string) (sub *Dir, created bool, err error) {
 	return sub, created, err
 }
 
-// openOrCreate is Create for a single component.
+// openOrCreate opens the subdirectory name, and first creates it for owner if it is missing.
 func (d *Dir) openOrCreate(name string, owner Owner) (*Dir, error) {
 	sub, created, err := d.openOrMkdir(name)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 // maxRemovalDepth is the number of nested directories that a removal keeps open.
 const maxRemovalDepth = 16
 
-// RemoveAll is [Dir.RemoveAll] inside the directory root, whose path is trusted as in OpenRoot.
+// RemoveAll recursively removes rel inside the directory root, whose path is trusted. A missing entry is not an error.
 func RemoveAll(root, rel string) error {
 	d, err := OpenRoot(root)
 	if err != nil {

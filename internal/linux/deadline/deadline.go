@@ -54,7 +54,7 @@ func (b *Budget) Abandoned() int {
 	return b.abandoned
 }
 
-// AbandonedFor is like Abandoned for the Key with the given name.
+// AbandonedFor returns the number of abandoned calls that are still blocked under the Key with the given name.
 func (b *Budget) AbandonedFor(name string) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -157,8 +157,8 @@ func Do[T any](ctx context.Context, b *Budget, timeout time.Duration, call func(
 	return run(ctx, b, timeout, call, discard, keys)
 }
 
-// Call is like Do for a call without a result, whose caller often loses interest, as in a read-ahead. If ctx is done,
-// it returns at once, but the call counts as abandoned only after its timeout. So other calls wait for it, and do not fail.
+// Call runs call with a timeout, for callers that often cancel, such as a read-ahead. If ctx is done, it returns at
+// once, but the call counts as abandoned only after its timeout. So other calls wait for it, and do not fail.
 func Call(ctx context.Context, b *Budget, timeout time.Duration, call func() error, keys ...Key) error {
 	if err := b.acquire(ctx, timeout, keys); err != nil {
 		return err
@@ -183,9 +183,9 @@ type Duplicable[D any] interface {
 	Close()
 }
 
-// DoWithDup is like Do for a call on a resource that the caller may close while the call is still
-// blocked. The call receives a duplicate, which is closed when it returns. Otherwise an abandoned
-// call could operate on a reused descriptor number.
+// DoWithDup runs call with a timeout, on a resource that the caller may close while the call is still blocked. The call
+// receives a duplicate, which is closed when it returns. Otherwise an abandoned call could operate on a reused
+// descriptor number.
 func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Duration, resource D, call func(D) error, keys ...Key) error {
 	if err := b.acquire(ctx, timeout, keys); err != nil {
 		return err
@@ -202,7 +202,7 @@ func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Dur
 	return err
 }
 
-// run is Do for a call that the budget has already admitted.
+// run starts a call that the budget has admitted, and waits until it returns, the timeout expires or ctx is done.
 func run[T any](ctx context.Context, b *Budget, timeout time.Duration, call func() (T, error), discard func(T), keys []Key) (T, error) {
 	var zero T
 	type result struct {

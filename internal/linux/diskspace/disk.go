@@ -141,8 +141,8 @@ func (a *Allocation) Set(class Class, written int64, need Amount) error {
 	}
 }
 
-// trySet is Set without evictions. It draws from the Pod's reservation first, and takes only the rest from the
-// free space.
+// trySet resizes the allocation to need, without evicting anything. It draws from the Pod's reservation first, and
+// takes only the rest from the free space.
 func (a *Allocation) trySet(class Class, written int64, need Amount) error {
 	d := a.disk
 	d.mu.Lock()

@@ -5,9 +5,9 @@
 // when its parent asks, exits, or exceeds a time limit. It runs in the cgroups of PID 1, and so
 // survives when all processes of its parent's container are killed at once.
 //
-// FIFREEZE waits for the writes in progress, and blocks new ones meanwhile. Nothing can cancel it, and a
-// write can last forever, as a splice(2) from an idle pipe does. The parent therefore abandons such a
-// watchdog, which thaws as soon as its freeze completes. It holds a flock(2) on the directory until then.
+// FIFREEZE waits for the writes in progress, and blocks new ones meanwhile. Nothing can cancel it, and a write can last
+// forever, as a splice(2) from an idle pipe does. The parent therefore abandons such a watchdog, which thaws as soon as
+// its freeze completes. The watchdog holds a flock(2) on the directory until then.
 package fsfreeze
 
 import (

@@ -28,9 +28,9 @@ func (m IDMap) Contains(uid, gid int) bool { return m.IsZero() || max(uid, gid) 
 // storage. Errors: ErrNotIDMappable.
 func (m IDMap) Apply(mount Detached) error { return m.apply(mount) }
 
-// ApplyToLayer is Apply for a layer of an overlay. Overlayfs creates its work directory and its whiteouts as the
-// node's root, and falls back to read-only if that user is not mapped. So root is mapped to m.Size, the first ID
-// that the namespace lacks.
+// ApplyToLayer idmaps a mount that will be a layer of an overlay. Overlayfs creates its work directory and its
+// whiteouts as the node's root, and falls back to read-only if that user is not mapped. So root is mapped to m.Size,
+// the first ID that the namespace lacks.
 func (m IDMap) ApplyToLayer(mount Detached) error {
 	return m.apply(mount, syscall.SysProcIDMap{ContainerID: m.Size, HostID: 0, Size: 1})
 }

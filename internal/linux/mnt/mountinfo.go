@@ -43,7 +43,7 @@ func ParseMountinfo(r io.Reader) ([]Mount, error) {
 	}
 }
 
-// ReadMountinfo is ParseMountinfo for a file.
+// ReadMountinfo reads and parses a file in the format of proc_pid_mountinfo(5).
 func ReadMountinfo(path string) ([]Mount, error) {
 	f, err := os.Open(path)
 	if err != nil {

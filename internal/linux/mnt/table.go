@@ -213,8 +213,8 @@ type Table interface {
 	// Clone returns a detached, private, recursive bind mount of source. It sets flags, and always
 	// NoSUID and NoDev, on every mount in the clone.
 	Clone(source *beneath.Dir, flags Flags) (Detached, error)
-	// CloneOwn is Clone for a directory that the agent has filled itself. Its top mount does not inherit NoExec
-	// from the node's disk.
+	// CloneOwn returns a detached, private, recursive bind mount of a directory that the agent has filled itself. Its
+	// top mount does not inherit NoExec from the node's disk.
 	CloneOwn(source *beneath.Dir, flags Flags) (Detached, error)
 	// Mount returns a detached mount of fs that is created with flags, and always with NoSUID and
 	// NoDev. It contacts the filesystem's server, if there is one, and may block forever, so

@@ -112,8 +112,8 @@ func (f *Finder) List(podUID string) ([]Process, error) {
 	return found, readErrs.err("processes of the pod " + podUID)
 }
 
-// ListCached is like List, but does not scan: it returns the processes from the last scan that
-// still belong to the Pod. Every returned process is current, but the result may be incomplete.
+// ListCached returns the processes from the last scan that still belong to the Pod, without scanning again. Every
+// returned process is current, but the result may be incomplete.
 func (f *Finder) ListCached(podUID string) (found []Process) {
 	pod, err := podKey(podUID)
 	if err != nil {

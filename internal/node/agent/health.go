@@ -71,7 +71,7 @@ func setHealth(m *mountState, err error) {
 // not be probed keeps its phase.
 func (r *reconciler) probeAll(ctx context.Context) { r.probeMounts(ctx, r.state.mounts.attached()) }
 
-// probeMounts is probeAll for some of the attached mounts.
+// probeMounts probes the storage of the given attached mounts concurrently, and records their health.
 func (r *reconciler) probeMounts(ctx context.Context, mounts []*mountState) {
 	var probes sync.WaitGroup
 	for _, m := range mounts {

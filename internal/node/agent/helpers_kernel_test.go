@@ -47,7 +47,7 @@ func dataset(source, target string) grant.Mount {
 	return grant.Mount{Kind: grant.KindSharedFolder, Source: source, Target: target, Mode: grant.ReadOnly, AllowExec: true}
 }
 
-// codes is failed of a status, written as target, code, target, code.
+// codes builds a Status.Failed map from pairs of a target and a code without its prefix.
 func codes(pairs ...string) map[string]grant.Code {
 	m := map[string]grant.Code{}
 	for i := 0; i < len(pairs); i += 2 {

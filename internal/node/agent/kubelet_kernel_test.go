@@ -151,9 +151,9 @@ func TestKubeletsTeardownFailsWhileGrantsAreMountedAndSucceedsAfterTheRelease(t 
 	}
 }
 
-// An empty publication blocks nothing: kubelet's first attempt takes it,
+// An empty publication blocks nothing: kubelet's first attempt unmounts it,
 // and the agent finds nothing to be wrong. Not in parallel: see tearDown.
-func TestKubeletsFirstTeardownWithoutGrantsTakesThePublicationAndItsSecondItsOwn(t *testing.T) {
+func TestTeardownWithoutGrantsNeedsTwoUnmounts(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t"))

@@ -87,7 +87,7 @@ func (r *reconciler) updateView(phase string) {
 	r.pods.setView(r.state, r.buildView(phase))
 }
 
-// updateViewWithStatus is like updateView for a Pod whose status is due, and replaces the entry's status.
+// updateViewWithStatus updates the Pod's entry in the node view, and replaces the entry's status.
 func (r *reconciler) updateViewWithStatus(status grant.Status) {
 	v := r.buildView(viewServed)
 	v.Status = &status

@@ -105,7 +105,7 @@ func (s *podState) record() *journal.Pod {
 	return j
 }
 
-// restore is the inverse of record.
+// restore loads the Pod's state from its journal record.
 func (s *podState) restore(j *journal.Pod) {
 	s.ref = j.Ref()
 	s.journal.bootID, s.journal.node = j.BootID, j.Node

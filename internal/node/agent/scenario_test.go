@@ -77,7 +77,7 @@ func (a args) uid() string { return a.word(0) }
 // has reports whether a flag is given.
 func (a args) has(flag string) bool { return a.d.HasArg(flag) }
 
-// value is that of key=value, "" where there is none.
+// value returns the value of the argument key=value, or "" if the argument is missing.
 func (a args) value(key string) string {
 	arg, ok := a.d.Arg(key)
 	if !ok || len(arg.Vals) == 0 {

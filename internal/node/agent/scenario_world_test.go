@@ -210,7 +210,7 @@ func (w *world) change(uid string, edit func(p *plan.Pod)) {
 	w.queue.event(uid)
 }
 
-// makeVolume is kubelet's part before it starts a Pod.
+// makeVolume creates a Pod's tmpfs volume, as kubelet does before it starts the Pod.
 func (w *world) makeVolume(uid string) {
 	w.must(os.MkdirAll(w.volume(uid), 0o755))
 	w.table.MountTmpfs(w.volume(uid))

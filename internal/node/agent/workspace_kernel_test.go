@@ -37,7 +37,7 @@ func workspaceOf(n *agenttest.Node, m grant.Mount) grant.Mount {
 	return m
 }
 
-// workspaceOn is workspaceOf for a workspace whose base is the snapshot "NAME@ID".
+// workspaceOn creates a workspace whose base is the snapshot "NAME@ID", and returns its grant entry.
 func workspaceOn(n *agenttest.Node, m grant.Mount, snapshot string) grant.Mount {
 	return linkSnapshot(n, workspaceOf(n, m), snapshot)
 }

@@ -228,7 +228,7 @@ func (d *Driver) unmountAndRemove(parent *beneath.Dir, name string) error {
 	return nil
 }
 
-// unmountVolume is unmountAndRemove for the target of a volume.
+// unmountVolume unmounts everything at a volume's target, and removes the mount point.
 func (d *Driver) unmountVolume(v volume) error {
 	parent, name, err := d.openParent(v.Target)
 	if err != nil {

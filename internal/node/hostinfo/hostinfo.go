@@ -127,7 +127,7 @@ func (n Node) canMount() bool {
 	return n.Table.Probe(n.Probe) == nil
 }
 
-// kubeletFound is HasPodsDir, with errors treated as false.
+// kubeletFound reports whether kubelet's directory contains "pods". An error counts as false.
 func (n Node) kubeletFound(ctx context.Context) bool {
 	found, err := HasPodsDir(ctx, n.Budget, n.Kubelet)
 	return err == nil && found

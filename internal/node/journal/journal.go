@@ -197,7 +197,7 @@ func (s *Store) Load() ([]Pod, error) {
 	return s.readAll(os.Remove, func(path string) error { return os.Rename(path, path+".unreadable") })
 }
 
-// Read is like Load but modifies nothing. It is for binaries that may be older than the records.
+// Read returns all readable records, and modifies no file. It is for binaries that may be older than the records.
 func (s *Store) Read() ([]Pod, error) {
 	ignore := func(string) error { return nil }
 	return s.readAll(ignore, ignore)

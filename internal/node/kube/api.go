@@ -68,8 +68,7 @@ func (c *Controller) get(ctx context.Context, ref plan.Ref) (*corev1.Pod, error)
 	return p, nil
 }
 
-// search is get for a Pod of which only the UID is known. The Pod is absent only if every
-// namespace could be listed.
+// search finds a Pod by its UID in all served namespaces. The Pod is absent only if every namespace could be listed.
 func (c *Controller) search(ctx context.Context, ref plan.Ref) (*corev1.Pod, error) {
 	var errs []error
 	for _, namespace := range c.cfg.Namespaces {

@@ -34,7 +34,8 @@ func (t *Tree) Attach(ctx context.Context, m mnt.Detached, target string, done f
 	return t.move(ctx, pending, target, t.attach, t.unmountKey(target), t.treeKey())
 }
 
-// Replace is like Attach, but swaps m for the mount at target. It may also wait for that mount.
+// Replace swaps m for the mount at target. The system calls may wait for the tree's locks and for the old mount, and so
+// may outlive Replace. done is called once, when m is no longer needed.
 func (t *Tree) Replace(ctx context.Context, m mnt.Detached, target string, done func(attached bool)) (mnt.Record, error) {
 	pending := &pendingMount{mount: m, done: done}
 	defer pending.abandon()
@@ -111,13 +112,13 @@ func (t *Tree) UnmountTarget(ctx context.Context, target string) error {
 	return t.removeTarget(ctx, target, func(tree *beneath.Dir) error { return t.node.Table.Unmount(tree, target, false) })
 }
 
-// UnmountTargetLazily is like UnmountTarget, but also detaches a mount that is in use.
+// UnmountTargetLazily detaches the mount at target even if it is in use, and removes the mount point.
 func (t *Tree) UnmountTargetLazily(ctx context.Context, target string) error {
 	return t.removeTarget(ctx, target, func(tree *beneath.Dir) error { return t.node.Table.Unmount(tree, target, true) })
 }
 
-// VacateTarget is like UnmountTarget, or if lazily like UnmountTargetLazily, but keeps the mount point. What a container
-// has mounted on top of target therefore stays, and covers the next mount too.
+// VacateTarget unmounts target, lazily if requested, and keeps the mount point. What a container has mounted on top of
+// target therefore stays, and covers the next mount too.
 func (t *Tree) VacateTarget(ctx context.Context, target string, lazily bool) error {
 	err := t.do(ctx, unmountTimeout, func(tree *beneath.Dir) error {
 		return mnt.RetryWhileBusy(ctx, func() error { return t.node.Table.Unmount(tree, target, lazily) })

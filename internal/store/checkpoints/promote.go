@@ -134,7 +134,7 @@ func (p *promotion) measure(ctx context.Context) error {
 	return nil
 }
 
-// addPacks is an addFunc.
+// addPacks stores the fork's changes and the merged tree in new packs. It implements addFunc.
 func (p *promotion) addPacks(ctx context.Context, head records.Record, capacity int64) (records.Record, error) {
 	_, added, err := p.writeChanges(ctx, head, capacity, func(to pack.Sink, _ pack.Digest) (records.Checkpoint, error) {
 		if err := p.copyChanges(ctx, to); err != nil {

@@ -3,9 +3,10 @@
 //
 // It compares what the mounts show, and not how the layers store it: a file with the same permissions and content has
 // not changed. It skips the directories that both views share, and its memory does not grow with the number of files.
-// What the owner could not read in the mount is an omission with the path of its directory.
+// Files that the owner could not read in the mount are reported as omitted, under the path of their directory.
 //
-// Errors: layer.ErrDamaged, which names the path; layer.ErrTooLarge; and those of the chunks and of the output.
+// Errors: layer.ErrDamaged, which names the path; layer.ErrTooLarge; and errors from reading chunks or writing the
+// output.
 package diff
 
 import (
@@ -211,7 +212,7 @@ func (w *walker) walk(ctx context.Context, dir directory) error {
 	return w.upstream.inspect(ctx, dir.pair)
 }
 
-// compareWithRenames is compare for a path from which or to which a directory may have been moved.
+// compareWithRenames reports the changes at a path that may be the source or the destination of a renamed directory.
 func (w *walker) compareWithRenames(ctx context.Context, dir directory, p pair) error {
 	destination, err := w.counterpart(ctx, p.before)
 	if err != nil {

@@ -288,7 +288,7 @@ func hostileChunks() map[string]rawTree {
 	}
 }
 
-// hostileContent is refused by the readers of file data.
+// hostileContent returns trees that the readers of file data must refuse.
 func hostileContent() map[string]rawTree {
 	withList := func(data uint64, build func(r *rawTree, chunk pack.Digest) pack.Digest) rawTree {
 		var r rawTree

@@ -19,8 +19,8 @@ type IndexCache struct {
 	Dir string
 }
 
-// Open is [Open], but reads only those indexes from the storage that the cache lacks. Afterwards the cache has the
-// indexes of these packs and no others, as far as the disk has room.
+// Open returns a Reader for the packs, and fetches only the indexes that are not cached. Afterwards the cache contains
+// the indexes of these packs and no others, as far as the disk has room.
 func (c IndexCache) Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
 	r, err := open(ctx, dir, packs, c)
 	if err != nil || c.Dir == "" {

@@ -1,5 +1,5 @@
-// Package proxycmd is the command line of node-mounts-store, the store proxy. Its main supplies the bucket, so that this
-// package links no cloud SDK.
+// Package proxycmd is the command line of node-mounts-store, the store proxy. The command's main function supplies the
+// bucket, so that this package links no cloud SDK.
 package proxycmd
 
 import (

@@ -7,8 +7,9 @@
 //	recovered/WRITER/     the same directories, for what a superseded writer has saved
 //
 // Every change is a commit: the creation of the next record, which only one of two committers can do. The workspace
-// controller commits the first one, and a directory without a record does not exist. Only the holder of the lock adds or
-// deletes packs, until the directory is purged. That is a node's writer, or the controller while there is none.
+// controller commits the first record, and a directory without a record does not exist. Only the holder of the lock
+// adds or deletes packs, until the directory is purged. The lock holder is a node's writer, or the controller while no
+// node holds the lock.
 package records
 
 import (

@@ -49,7 +49,7 @@ func do[T any](ctx context.Context, d Dir, call func() (T, error)) (none T, _ er
 	return <-result, nil
 }
 
-// run is do for a call without a result.
+// run makes a call that can hang, through d.Do if that is set. It reports ENOSPC and EDQUOT as ErrFull.
 func (d Dir) run(ctx context.Context, call func() error) error {
 	if err := context.Cause(ctx); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (d Dir) run(ctx context.Context, call func() error) error {
 	return err
 }
 
-// inRoot is do for a call on the directory.
+// inRoot opens the directory and passes it to call. Both can hang, so they run through d.Do.
 func inRoot[T any](ctx context.Context, d Dir, call func(*os.Root) (T, error)) (T, error) {
 	return do(ctx, d, func() (none T, _ error) {
 		root, err := d.OpenRoot()
@@ -78,7 +78,7 @@ func inRoot[T any](ctx context.Context, d Dir, call func(*os.Root) (T, error)) (
 	})
 }
 
-// change is inRoot for a call without a result.
+// change opens the directory, and passes it to a call that returns only an error.
 func (d Dir) change(ctx context.Context, call func(*os.Root) error) error {
 	_, err := inRoot(ctx, d, func(root *os.Root) (struct{}, error) { return struct{}{}, call(root) })
 	return err

@@ -1,5 +1,5 @@
-// Package storage is the only way to the bytes of the store. Its interface has what both a shared volume and a bucket
-// offer: files that are created once, and never renamed or changed.
+// Package storage defines the interface through which all stored data is read and written. It offers only what both a
+// shared volume and a bucket support: files that are created once, and never renamed or changed.
 package storage
 
 import (

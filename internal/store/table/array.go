@@ -1,4 +1,4 @@
-// Package table has arrays and maps for what grows with a tenant's data, such as an entry for each chunk or inode.
+// Package table provides arrays and maps that grow with a tenant's data, such as an entry for each chunk or inode.
 //
 // The node agent works for all Pods at once, within one memory limit. So a large table is not on the heap, but in a
 // mapped file without a name, whose pages the kernel can write to the disk and drop.

@@ -32,9 +32,8 @@ func Catch(call func() error) (err error) {
 	return call()
 }
 
-// CatchAndLog is like Catch, but also logs the panic and its stack, even if call only returns an
-// *Error that was caught in another goroutine. Each panic is logged once. attrs are additional slog
-// key-value pairs.
+// CatchAndLog runs call, and converts a panic into an error. It logs the panic and its stack, even if call only returns
+// an *Error that was caught in another goroutine. Each panic is logged once. attrs are additional slog key-value pairs.
 func CatchAndLog(log *slog.Logger, call func() error, attrs ...any) error {
 	err := Catch(call)
 	caught, panicked := errors.AsType[*Error](err)

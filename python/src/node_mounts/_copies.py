@@ -54,7 +54,7 @@ def _decode(annotation: str | None) -> Json:
 
 
 def _is_own(copy: Json, access: Json) -> bool:
-    """Is Access.Owns of the Go package api/v1alpha1."""
+    """Reports whether a copy belongs to the user in `access`. It must agree with Access.Owns in api/v1alpha1."""
     is_author = "author" in access
     name = access["author"]["name"] if is_author else access.get("user", "")
     if not copy.get("user"):  # it was granted through the annotation

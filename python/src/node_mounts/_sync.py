@@ -375,7 +375,7 @@ class Client:
         Pass either `snapshot` or `workspace`. For a workspace, `checkpoint` defaults to the newest checkpoint. `path`
         is relative to the mount, and symlinks are not followed.
 
-        Raises `MountError` if the file does not exist or is larger than `max_bytes`.
+        Raises `MountError` if the file does not exist, and `InvalidArgumentError` if it is larger than `max_bytes`.
         """
         return run_blocking(self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes))
 

@@ -219,7 +219,7 @@ func (t *Table) ListCount() int {
 	return t.listCount
 }
 
-// Mounts is like List, but is not counted by ListCount and not affected by FailNext.
+// Mounts returns the node's mounts for a test to inspect. ListCount and FailNext ignore the call.
 func (t *Table) Mounts() []mnt.Mount {
 	t.mu.Lock()
 	defer t.mu.Unlock()

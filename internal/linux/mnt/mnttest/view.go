@@ -21,8 +21,7 @@ func (t *Table) Container(volume string) *View {
 	return t.container(volume, t.makeSlave)
 }
 
-// IsolatedContainer is like Container, but later mounts do not propagate into it (mountPropagation:
-// None).
+// IsolatedContainer starts a container into which later mounts in volume do not propagate (mountPropagation: None).
 func (t *Table) IsolatedContainer(volume string) *View {
 	return t.container(volume, t.makePrivate)
 }

@@ -4,8 +4,9 @@
 // This file contains the steps. They need CAP_SYS_ADMIN only in the user namespace that owns the container's mount
 // namespace, and they change no mount's flags. helper.go runs them on behalf of the node agent.
 //
-// The helper checks the paths of the root image first, which is read-only. Those of the new root can change at any time.
-// They are resolved only in a chroot of it that lacks /proc, so a symlink can lead only to the root and to its volumes.
+// The helper checks the paths of the read-only root image first. The paths of the new root can change at any time. They
+// are resolved only in a chroot of the new root that lacks /proc, so a symlink can lead only to the root and to its
+// volumes.
 package pivot
 
 import (

@@ -84,7 +84,7 @@ func NewNode(t testing.TB) *Node {
 	return NewNodeWith(t, simnode.Options{})
 }
 
-// NewNodeWith is NewNode with options.
+// NewNodeWith creates a node with the given options, and starts an agent on it. Both are removed when the test ends.
 func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 	t.Helper()
 	sim, err := simnode.New(o)
@@ -202,7 +202,8 @@ func (n *Node) RunningPod(name string) *Pod {
 	return p
 }
 
-// RunningPodInUserNamespace is RunningPod with hostUsers: false. The Pod's IDs start at firstID on the node.
+// RunningPodInUserNamespace returns a pooled Pod with hostUsers: false and a running container. The Pod's IDs start at
+// firstID on the node.
 func (n *Node) RunningPodInUserNamespace(name string, firstID int) *Pod {
 	n.T.Helper()
 	p := n.NewPod(name)

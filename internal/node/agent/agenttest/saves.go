@@ -51,7 +51,7 @@ func (p *Pod) Save(id string) grant.SaveResult {
 	return p.SaveWithNote(id, "")
 }
 
-// SaveWithNote is Save with a note.
+// SaveWithNote requests a save with a note for the copy with this ID, and waits for the result.
 func (p *Pod) SaveWithNote(id, note string) grant.SaveResult {
 	p.N.T.Helper()
 	number := p.requestSave(id, note)

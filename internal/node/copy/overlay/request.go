@@ -43,8 +43,8 @@ type Request struct {
 
 // BaseRequest holds the arguments of Request.OpenBase.
 type BaseRequest struct {
-	// Record is the copy's, and has its snapshot already. Its Name is the argument of Config.ReleaseLayers. BaseKey and
-	// BaseDir are those of the last Base, or "" the first time. Owner should own the files, where that is possible.
+	// Record describes the copy, including its snapshot. Its Name identifies the copy to Config.ReleaseLayers. BaseKey
+	// and BaseDir come from the last Base, or "" the first time. Owner should own the files, where that is possible.
 	Record
 	// Regranted is true if the copy's entry was revoked or names another Secret. It then needs the access of a first grant.
 	Regranted bool

@@ -1,5 +1,5 @@
-// Package unpacked keeps trees of the store on a node's disk, as the lower layers of copies. All copies of one namespace
-// and one owner share a tree.
+// Package unpacked caches stored directory trees on a node's disk, where they serve as the lower layers of writable
+// copies. All copies of one namespace and one owner share a tree.
 package unpacked
 
 import (

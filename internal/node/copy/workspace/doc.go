@@ -1,9 +1,9 @@
-// Package workspace opens, saves and releases the workspaces of a node. docs/adr/0046 has the state diagram, and the
-// reasons for this design.
+// Package workspace opens, saves and releases the workspaces of a node. docs/adr/0046 contains the state diagram, and
+// the reasons for this design.
 //
-// A workspace lives in the store, as a series of numbered records. The newest says which checkpoint is its content, and
-// which writer holds its lock. A writer is one copy (package overlay) on one node. Committing the next record is the only
-// way to lock, save or release a workspace, and of two writers that try, one fails.
+// A workspace lives in the store, as a series of numbered records. The newest record names the current checkpoint, and
+// the writer that holds the lock. A writer is one copy (package overlay) on one node. Committing the next record is the
+// only way to lock, save or release a workspace, and of two writers that try, one fails.
 //
 // # Words
 //
@@ -16,7 +16,7 @@
 //
 // # The life of a copy
 //
-// Each [State] has its steps, in this order. state.go has the table of all transitions.
+// Each [State] runs its steps in this order. state.go lists all transitions.
 //
 //	Opening      read the store; fetch the base; write the copy's record; commit the lock        open.go
 //	Restoring    restore the checkpoint, or reuse a kept image; create the marker "unsaved"      open.go
@@ -40,22 +40,22 @@
 //
 // # A rewind
 //
-// The workspace controller commits a rewind as pending and names that record on the Pod, so the saver reads it. The Status
-// asks the agent to unmount the copy, which it does or refuses. It mounts the copy again like any missing mount, and that
-// call of [Manager.Mount] runs the remaining steps. So the Pod's status reports their progress and their errors, and a
-// revocation cancels them. The rewind is committed last. If it fails or is canceled before, the copy gets the newest
-// checkpoint, which is the state that the Pod had.
+// The workspace controller commits a rewind as pending and names that record on the Pod, so the saver reads it. The
+// Status asks the agent to unmount the copy. Unless the agent refuses, it then mounts the copy again like any missing
+// mount, and that call of [Manager.Mount] runs the remaining steps. So the Pod's status reports their progress and
+// their errors, and a revocation cancels them. The rewind is committed last. If it fails or is canceled before that
+// commit, the copy returns to the newest checkpoint, which is the state that the Pod last saw.
 //
 // # If the store is damaged
 //
-// A restore that meets damage fails, unless the user has accepted the loss of those files. A copy that has its files
-// heals the store instead: a record with damage or a missing pack has no [stored.Head.Parent], so a save starts at once, reads
-// the whole copy, and stores the chunks that are missing.
+// A restore that meets damage fails, unless the user has accepted the loss of those files. A copy that still holds the
+// files heals the store instead: a record with damage or a missing pack has no [stored.Head.Parent], so a save starts
+// at once, reads the whole copy, and stores the chunks that are missing.
 //
 // # If the agent dies
 //
-// The state is not written down. The next agent derives it from the files in the copy's directory (see facts), and
-// repeats that state's steps, which is always safe:
+// The state is not persisted. The next agent derives it from the files in the copy's directory (see facts), and repeats
+// that state's steps, which is always safe:
 //
 //	record   marker      granted   state
 //	no                             none: nothing was locked, or it has been released. Package overlay deletes the remains
@@ -75,10 +75,10 @@
 //
 // # Who deletes the local copy
 //
-// This package, in workspace.release, after the release is committed or the store has no record of the workspace. (If an
-// open fails before the copy has a record, abortOpen deletes the empty remains.) Neither `node-mounts discard` nor the end
-// of the Pod does, nor does a controller. The copy's image may become a kept image first; that is deleted when the disk
-// needs the space, a mount finds it outdated, the workspace is purged or its history dropped, or the agent restarts.
-// Changes that are not stored are deleted in one case: the store's newest record is a tombstone. A deleted workspace that
-// is retained still gets its final save.
+// This package deletes the copy, in workspace.release, after the release is committed or the store has no record of the
+// workspace. (If an open fails before the copy has a record, abortOpen deletes the empty remains.) `node-mounts
+// discard`, the end of the Pod and the controllers never delete it. The copy's image may become a kept image first. A
+// kept image is deleted when the disk needs the space, a mount finds it outdated, the workspace is purged or its
+// history dropped, or the agent restarts. Changes that are not stored are deleted in one case: the store's newest
+// record is a tombstone. A deleted workspace that is retained still gets its final save.
 package workspace

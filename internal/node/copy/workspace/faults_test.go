@@ -213,7 +213,7 @@ func rewindingPlot() plot {
 	}
 }
 
-// promotingPlot is rewindingPlot with the target in a fork.
+// promotingPlot promotes a fork, saves on top of the result, and makes a final save.
 func promotingPlot() plot {
 	p := rewindingPlot()
 	p.prepare = func(w *world) *life { return &life{pod: w.openForPromotion(), acknowledged: []string{"kept"}} }

@@ -61,7 +61,7 @@ func (p *pod) announce(record int64) {
 	synctest.Wait()
 }
 
-// awaitingUnmount is openForRewind with a pending rewind that the node has noticed.
+// awaitingUnmount returns a Pod whose workspace waits to be unmounted for a pending rewind.
 func (w *world) awaitingUnmount() *pod {
 	w.Helper()
 	p, target := w.openForRewind()

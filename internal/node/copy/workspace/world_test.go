@@ -177,7 +177,7 @@ type node struct {
 	*world
 	disk  *workspacetest.Disk
 	agent *agent
-	// saveBase is workspace.Config.SaveBase for its next agent.
+	// saveBase is the function with which the node's next agent stores a Git base.
 	saveBase func(context.Context, overlay.Record, *records.Session) (int64, error)
 }
 

@@ -1,5 +1,5 @@
-// Package cache is a node-local cache of immutable directories, such as git checkouts and unpacked
-// snapshots. An entry is fetched once, shared by its consumers, and can be evicted when it has none.
+// Package cache is a node-local cache of immutable directories, such as git checkouts and unpacked snapshots. An entry
+// is fetched once, shared by its consumers, and can be evicted when no consumer is left.
 //
 // An entry appears and disappears by one rename, so a killed agent leaves nothing half published.
 // Publishing does not sync, so an entry from another boot may be incomplete and is discarded, unless

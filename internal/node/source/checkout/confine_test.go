@@ -23,7 +23,7 @@ import (
 // probeName is a name under which this program is a git that tries its limits.
 const probeName = "git-probe"
 
-// newProbe is that git.
+// newProbe copies the test binary to a file named probeName, and returns its path.
 func newProbe(t *testing.T) (program string) {
 	t.Helper()
 	program = filepath.Join(shortDir(t), probeName)

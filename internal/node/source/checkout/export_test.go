@@ -44,8 +44,8 @@ func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 	return string(out.buf)
 }
 
-// GetForTest is Get for an uncached checkout. It calls between after the checkout is created
-// and before it is acquired.
+// GetForTest creates and acquires a checkout that is not cached yet. It calls between after the checkout is created and
+// before it is acquired.
 func GetForTest(t *testing.T, s *Store, r Request, between func()) (*Checkout, error) {
 	t.Helper()
 	want, err := s.parseRequest(r)

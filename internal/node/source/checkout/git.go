@@ -60,7 +60,7 @@ func (j *job) git(ctx context.Context, args ...string) error {
 	return j.run(ctx, j.command(ctx, noProtocols, args...), localCommand, nil)
 }
 
-// gitTo is like git, but writes the command's stdout to out.
+// gitTo runs a git command without network protocols, and writes its stdout to out.
 func (j *job) gitTo(ctx context.Context, out io.Writer, args ...string) error {
 	cmd := j.command(ctx, noProtocols, args...)
 	cmd.Stdout = out

@@ -112,7 +112,7 @@ func (w *world) config() checkout.Config {
 	}
 }
 
-// in is the same world in a subtest.
+// in returns a copy of the world that reports to the subtest t.
 func (w *world) in(t *testing.T) *world {
 	c := *w
 	c.t = t

@@ -79,7 +79,7 @@ func (j *job) finishFiles(t time.Time) error {
 	return tree.Chtimes(".", t, t)
 }
 
-// setTimes is like dir.Chtimes, but does not follow a symlink.
+// setTimes sets the access and modification times of name to t, without following a symlink.
 func setTimes(dir *os.Root, name string, t time.Time) error {
 	parent, err := dir.Open(".")
 	if err != nil {

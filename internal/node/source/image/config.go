@@ -1,4 +1,4 @@
-// Package image prepares a container image for being a Pod's root filesystem (package rootfs): it reads the image's
+// Package image prepares a container image to become a Pod's root filesystem (package rootfs): it reads the image's
 // configuration, and writes the init layer.
 package image
 

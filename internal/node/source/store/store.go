@@ -1,6 +1,6 @@
-// Package store is the agent's access to the store, where workspaces and snapshots are kept: a directory of the shared
-// volume or a bucket, with the layout of package storedir. Both can hang, so every call has a timeout. The threads that
-// stay blocked on the volume are limited.
+// Package store gives the agent access to the store, where workspaces and snapshots are kept: a directory of the shared
+// volume or a bucket, with the layout of package storedir. Both can hang, so every call has a timeout. The number of
+// threads that stay blocked on the volume is limited.
 package store
 
 import (

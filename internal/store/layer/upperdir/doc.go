@@ -10,5 +10,5 @@
 // locks. The overlay must be mounted with metacopy=off, index=off and without userxattr, and its upper filesystem with
 // nodev.
 //
-// ErrDamaged and ErrTooLarge are those of package layer, whose tests cover this package.
+// ErrDamaged and ErrTooLarge are defined in package layer, whose tests cover this package.
 package upperdir

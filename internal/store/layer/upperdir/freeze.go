@@ -104,7 +104,8 @@ func (s *saver) warn(message string, err error) {
 	}
 }
 
-// awaitWrites is step 1. It returns the noted time.
+// awaitWrites freezes and thaws, which waits for the writes in progress (step 1). It returns the time before the
+// freeze.
 func (l *liveCapture) awaitWrites(ctx context.Context) (time.Time, error) {
 	return l.whileFrozen(ctx, func(context.Context) error { return nil })
 }
@@ -117,7 +118,8 @@ func (l *liveCapture) runEarlyPass(ctx context.Context) error {
 	return l.early.run(ctx, start)
 }
 
-// spoolEntries is step 3. ctx ends with the freeze.
+// spoolEntries adds the entries, and the data that changed since the early pass, to the spool (step 3). ctx ends with
+// the freeze.
 func (l *liveCapture) spoolEntries(ctx context.Context, unreadLimit int64) error {
 	var unread int64
 	return l.walkStill(ctx, func(upper *directory, e *format.Entry) error {

@@ -34,7 +34,7 @@ func nodeLimitsOf(s Stack) nodeLimits {
 	return nodeLimits{index: 2 * eighth, save: 5 * eighth}
 }
 
-// reserve is SaveOptions.Reserve within the limits.
+// reserve reserves total bytes of the node's disk for the save. It returns ErrNodeLimit above the limit for one save.
 func (s *saver) reserve(total int64) error {
 	switch {
 	case total > s.limits.save:

@@ -5,5 +5,5 @@
 // pairs the nodes of two views. [Export] and [ExportSince] write changes as a tar, and [Extract] writes all files. A
 // tenant chooses the names and the content, so those three omit what could harm the user who unpacks them.
 //
-// ErrDamaged and ErrTooLarge are those of package layer, whose tests cover this package.
+// ErrDamaged and ErrTooLarge are defined in package layer, whose tests cover this package.
 package view

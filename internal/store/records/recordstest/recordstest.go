@@ -1,5 +1,5 @@
-// Package recordstest does to a store what the workspace controller does, for tests and the demo, which run a node agent
-// without one.
+// Package recordstest makes the workspace controller's changes to a store, for tests and the demo, which run a node
+// agent without that controller.
 package recordstest
 
 import (

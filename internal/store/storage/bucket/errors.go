@@ -186,7 +186,7 @@ func (r response) meaning() (kind, string) {
 	return permanent, "check store.url and the settings of the bucket"
 }
 
-// explainConnection is explain for a request that got no complete response.
+// explainConnection returns a descriptive error for a request that got no complete response.
 func explainConnection(err error) error {
 	const remedy = "check its server, the endpoint in store.url, and the network policies"
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
@@ -204,7 +204,8 @@ func explainConnection(err error) error {
 	return transientf("the store's bucket sent no complete response: %s", remedy)
 }
 
-// explainIdentity is explain for a request for a token. Its response says nothing about the bucket or a key.
+// explainIdentity returns a descriptive error for a failed request for a token. Its response says nothing about the
+// bucket or a key.
 func explainIdentity(r response) error {
 	if kind, _ := r.meaning(); kind == transient {
 		return transientf("the identity provider of the store's bucket responded with %s: it is unavailable or overloaded", r)

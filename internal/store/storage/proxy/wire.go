@@ -1,7 +1,7 @@
-// Package proxy carries the calls of a storage.Storage over a Unix socket. The Server runs in the store proxy, which has
-// the cloud's SDK and credentials, and the Client in the node agent and the workspace controller (docs/adr/0065).
+// Package proxy carries the calls of a storage.Storage over a Unix socket. The Server runs in the store proxy, which
+// holds the cloud's SDK and credentials, and the Client in the node agent and the workspace controller (docs/adr/0065).
 //
-// Each call has a connection of its own, and closing it cancels the call. Both sides send frames:
+// Each call uses its own connection, and closing it cancels the call. Both sides send frames:
 //
 //	4 bytes   the length of the header, big-endian
 //	header    a request or a response, in JSON

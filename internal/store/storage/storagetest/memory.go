@@ -1,5 +1,5 @@
-// Package storagetest has a volume and a bucket in memory, an unreliable network and a wrapper that inject faults, and
-// the tests that every implementation of storage.Storage must pass.
+// Package storagetest provides an in-memory volume and bucket, fault injection, and the conformance tests that every
+// implementation of storage.Storage must pass.
 package storagetest
 
 import (

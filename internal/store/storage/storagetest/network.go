@@ -102,7 +102,7 @@ func (n *Network) InFlight() []Request {
 // Flush delivers all requests that are in flight, in a random order.
 func (n *Network) Flush() { n.Deliver(func(Request) bool { return true }) }
 
-// Deliver is Flush for the requests that match.
+// Deliver delivers the matching requests that are in flight, in a random order.
 func (n *Network) Deliver(matches func(Request) bool) {
 	for _, f := range n.shuffled() {
 		if matches(f.Request) {

@@ -157,7 +157,7 @@ class Sandbox(SdkSandbox):
 
         `commands.run(command)` waits for the command, and returns its output and exit code. `commands.start(command)`
         returns a handle to the running process. Both accept `env` for additional environment variables, `cwd` for
-        another directory, and `run_as` for another user.
+        another directory, and `run_as` for another user (only if the container runs as root).
         """
         return _Commands(self, self._runtime)
 

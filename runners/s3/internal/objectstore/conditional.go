@@ -49,8 +49,8 @@ func (s *Store) conditionalWrite(op operation, relPath string, version Version, 
 	return write(version)
 }
 
-// compareAndSend is conditionalWrite for the version that the server has, hidden or not. Unless the server is
-// known to enforce the condition, it compares the version first.
+// compareAndSend runs a write on condition that version is current on the server, whether or not the object is hidden.
+// Unless the server is known to enforce the condition, it compares the version first.
 func (s *Store) compareAndSend(op operation, relPath string, version Version, result string, do func(condition) error) error {
 	replacesObject := op != opDelete && version.ETag != ""
 	s.mu.Lock()
@@ -69,7 +69,8 @@ func (s *Store) compareAndSend(op operation, relPath string, version Version, re
 	return s.sendConditional(op, relPath, version, result, do)
 }
 
-// sendConditional is compareAndSend for a caller that has compared the version itself.
+// sendConditional sends a write with the condition for version, unless the server rejects conditions. The caller does
+// any comparison of versions beforehand.
 func (s *Store) sendConditional(op operation, relPath string, version Version, result string, do func(condition) error) error {
 	s.mu.Lock()
 	enforced := s.enforced[op]

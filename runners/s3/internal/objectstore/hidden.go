@@ -35,7 +35,7 @@ func (s *Store) hiddenSource(relPath string) *Source {
 	return nil
 }
 
-// hiddenSources is hiddenSource for all paths with a prefix. The result is indexed by key.
+// hiddenSources returns the Sources that hide objects under a prefix. The result is indexed by key.
 func (s *Store) hiddenSources(keyPrefix string) map[string]*Source {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -24,7 +24,8 @@ type Upload struct {
 	parts map[int32]string // ETags by part number
 }
 
-// CreateUpload starts a multipart upload. writer is as for [Store.Put], and must be new.
+// CreateUpload starts a multipart upload. writer is a new random ID, by which the caller recognizes the object if a
+// response is lost.
 func (s *Store) CreateUpload(relPath, writer string) (*Upload, error) {
 	return s.createUpload(context.Background(), relPath, &s3.CreateMultipartUploadInput{Metadata: map[string]string{writerKey: writer}})
 }
@@ -54,8 +55,8 @@ func (u *Upload) PutPart(ctx context.Context, number int32, content *io.SectionR
 	return u.addPart(number, out.ETag)
 }
 
-// CopyPart is PutPart for a range of an existing object. It returns [ErrReplaced] if that version is
-// not current.
+// CopyPart makes the server copy a range of an existing object into a part of the upload. It returns [ErrReplaced] if
+// that version is not current.
 func (u *Upload) CopyPart(ctx context.Context, number int32, from string, version Version, off, size int64) error {
 	out, err := sendCopy(u.store, from, version, size, func(source, ifMatch *string) (*s3.UploadPartCopyOutput, error) {
 		return u.store.client.UploadPartCopy(ctx, &s3.UploadPartCopyInput{

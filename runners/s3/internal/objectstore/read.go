@@ -25,7 +25,8 @@ func (s *Store) Head(relPath string) (version Version, writer string, err error)
 	return entry.Version, writer, nil
 }
 
-// stat is Head with the object's time, in whole seconds. It also returns a hidden object.
+// stat returns an object's current version, its time in whole seconds, and its writer ID. It also returns a hidden
+// object.
 func (s *Store) stat(relPath string) (entry Entry, writer string, err error) {
 	out, err := s.client.HeadObject(context.Background(), &s3.HeadObjectInput{Bucket: &s.Bucket, Key: s.key(relPath)})
 	if errors.Is(err, errUnconfirmedAbsence) {

@@ -94,8 +94,8 @@ func (src *Source) addWrites(count int) {
 // Delete deletes the object, unless it is gone or another one has its name.
 func (src *Source) Delete() error { return src.delete(src.deleteIfCurrent) }
 
-// DeleteJustListed is [Source.Delete] for an object that a listing has just shown. Its first request relies on the
-// ETag alone, which saves a request for each object of a directory.
+// DeleteJustListed deletes an object that a listing has just shown. Its first request relies on the ETag alone, which
+// saves a request for each object of a directory.
 func (src *Source) DeleteJustListed() error {
 	return src.delete(func() error { return src.store.Delete(src.path, src.version) })
 }
@@ -167,7 +167,8 @@ func (src *Source) recognize(current Entry, writer string) bool {
 	return true
 }
 
-// recognizeListed is recognize for the entry of a listing, which has no writer ID. It remembers nothing.
+// recognizeListed reports whether the entry of a listing describes this object, and ends the Source if not. A listing
+// includes no writer ID, so nothing is remembered.
 func (src *Source) recognizeListed(current Entry) bool {
 	src.store.mu.Lock()
 	defer src.store.mu.Unlock()

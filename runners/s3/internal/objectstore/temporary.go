@@ -42,7 +42,8 @@ func (s *Store) newTemporary(relPath, uploadID string) *Temporary {
 // NewTemporary reserves a new path in TempDir, for [Temporary.Put].
 func (s *Store) NewTemporary() *Temporary { return s.newTemporary(TempDir+"/part-"+rand.Text(), "") }
 
-// SharedTemporary is NewTemporary for an object that other processes look for, and that outlives this one.
+// SharedTemporary returns a Temporary with a fixed name, for an object that other processes look for and that outlives
+// this process.
 func (s *Store) SharedTemporary(name string) *Temporary {
 	return &Temporary{Path: TempDir + "/" + name, store: s}
 }

@@ -81,8 +81,8 @@ func (s *Store) choosePartSize(relPath string, content io.ReaderAt, size int64) 
 	return 0, errWriteInDoubt
 }
 
-// Append is [Store.Put] for content whose first kept bytes equal those of the replaced version. kept must be at least
-// MinPartSize. The server copies those bytes, unless it cannot copy parts or needs parts of one size.
+// Append replaces an object with content whose first kept bytes are unchanged from the given version. kept must be at
+// least MinPartSize. The server copies those bytes, unless it cannot copy parts or needs parts of one size.
 func (s *Store) Append(relPath string, content io.ReaderAt, kept, size int64, version Version, writer string) (Version, error) {
 	endWrite := s.beginWrite(relPath, writer)
 	defer endWrite()

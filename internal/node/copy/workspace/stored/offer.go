@@ -35,7 +35,8 @@ type Offer struct {
 	Head
 	// checkpoint is what the writer continues from.
 	checkpoint records.Checkpoint
-	// takeover is the argument of records.Record.Open. skipsDamage is true if it accepts the loss of damaged files.
+	// takeover names the writer to take the workspace from, or the damage to accept. skipsDamage is true if it accepts
+	// the loss of damaged files.
 	takeover    string
 	skipsDamage bool
 	loss        grant.Loss

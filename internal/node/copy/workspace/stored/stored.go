@@ -1,6 +1,6 @@
 // Package stored reads and commits workspaces in the store: numbered records (package records), whose checkpoints
-// (package checkpoints) are trees of chunks (package layer). Package workspace decides when, and does not know that
-// format.
+// (package checkpoints) are trees of chunks (package layer). Package workspace decides when to commit, and does not
+// know that format.
 package stored
 
 import (

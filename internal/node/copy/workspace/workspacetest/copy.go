@@ -41,7 +41,7 @@ func (c *fakeCopy) change(name string, change func(*directory) error) error {
 	})
 }
 
-// changeLocked is change for a step that requires the copy's lock.
+// changeLocked applies one change to the copy, and panics unless the copy's lock is held.
 func (c *fakeCopy) changeLocked(name string, change func(*directory) error) error {
 	if c.lock.TryAcquire(1) {
 		panic(errUnlocked)

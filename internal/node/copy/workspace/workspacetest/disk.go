@@ -1,5 +1,5 @@
-// Package workspacetest has a workspace.Disk that needs no privileges, and the conformance tests that hold it to the
-// real one.
+// Package workspacetest provides a fake workspace.Disk that needs no privileges, and conformance tests that both the
+// fake and the real Disk pass.
 package workspacetest
 
 import (
