@@ -114,8 +114,8 @@ spec:
                       - rw
                       type: string
                     role:
-                      description: role is the role used to access a bucket, as in
-                        mounts.
+                      description: role names a role in the chart's controller.roles,
+                        which provides temporary credentials for a bucket.
                       maxLength: 63
                       minLength: 1
                       type: string
@@ -126,7 +126,8 @@ spec:
                       minLength: 1
                       type: string
                     target:
-                      description: target is the path in the Pod, as in mounts.
+                      description: target is the path beneath the mount path of the
+                        Pod's gateway volume.
                       maxLength: 383
                       minLength: 1
                       type: string
@@ -166,12 +167,13 @@ spec:
                 x-kubernetes-list-type: map
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
-                  "delegate". If it is set, only the author or an administrator may change or delete the object.
+                  author identifies the user who creates the object, as `kubectl auth whoami` shows them. It is required unless the
+                  requester is granted the verb "delegate" on the policy. If author is set, only that user or an administrator may
+                  change or delete the object.
                 properties:
                   groups:
                     description: groups are the user's groups. It is enough to list
-                      those through which the user has the required rights.
+                      the groups that grant the required permissions.
                     items:
                       maxLength: 512
                       type: string
@@ -188,9 +190,9 @@ spec:
                 type: object
               discard:
                 description: |-
-                  discard lists the IDs of writable copies whose changes are deleted, from status.mounts and
-                  status.unmountedCopies. A copy that is mounted is replaced by a new one, with another ID. The IDs of copies that
-                  no longer exist, or that belong to another user, are ignored.
+                  discard lists the IDs of writable copies whose changes should be deleted. Find the IDs in status.mounts and
+                  status.unmountedCopies. A mounted copy is replaced by a fresh copy with a new ID. An ID is ignored if its copy no
+                  longer exists or belongs to another user.
                 items:
                   maxLength: 64
                   pattern: ^[0-9a-f]{16}$
@@ -205,13 +207,14 @@ spec:
                   With an empty list, the object is Ready once its earlier mounts are unmounted.
                 items:
                   description: |-
-                    Mount is one directory to mount. It has a target, and exactly one source: home, sharedFolder, nfs, git, bucket,
+                    Mount is one directory to mount. It needs a target and exactly one source: home, sharedFolder, nfs, git, bucket,
                     bridge, secret, persistentVolumeClaim, image, empty, snapshot or workspace.
 
-                    The paths, URLs, references and names in a source may have variables, except those of a snapshot or a workspace:
-                    $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user. In a
-                    path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a PersistentVolumeClaim, a
-                    bucket or a bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
+                    The paths, URLs, references and names in a source may contain variables, but the name of a snapshot or a workspace
+                    may not. $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user.
+                    In a path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a
+                    PersistentVolumeClaim, a bucket or a bridge, it becomes "oidc--3aada", and "ada@example.org" becomes
+                    "ada--40example.org".
                   properties:
                     allowExec:
                       description: allowExec is whether files in the mount may be
@@ -222,8 +225,9 @@ spec:
                       properties:
                         secretName:
                           description: |-
-                            secretName names the Secret with the bridge's token. It must have the label mounts.datalayer.io/mountable=true,
-                            or be owned by the Pod. By default the token comes from the Secret "bridge-UID".
+                            secretName names the Secret with the bridge's token. The Secret must carry the label
+                            mounts.datalayer.io/mountable=true, or be owned by the Pod. By default the token comes from the Secret
+                            "bridge-UID".
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -284,15 +288,15 @@ spec:
                               1024 && (!self.matches('[^/]{64}') || self.matches('^[
                               -~]*$') && !self.matches('[^/]{256}'))
                         role:
-                          description: role gets temporary credentials from a role,
-                            by its name in the chart's controller.roles.
+                          description: role names a role in the chart's controller.roles,
+                            which provides temporary credentials for the bucket.
                           maxLength: 63
                           minLength: 1
                           type: string
                         secretName:
                           description: |-
-                            secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                            owned by the Pod.
+                            secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                            or be owned by the Pod.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -311,15 +315,15 @@ spec:
                         rule: '!has(self.role) || !has(self.secretName)'
                     copyOnWrite:
                       description: |-
-                        copyOnWrite gives each Pod a private, writable copy of git, image or sharedFolder; empty and snapshot imply it. The
-                        changes are on the node's disk until they are discarded or the Pod ends. If the mount is removed, they return
-                        when the same user mounts the same source at the same target.
+                        copyOnWrite gives each Pod a private, writable copy of a git, image or sharedFolder source. The sources empty and
+                        snapshot are always writable copies. The changes are on the node's disk until they are discarded or the Pod ends.
+                        If the mount is removed, the changes return when the same user mounts the same source at the same target.
                       properties:
                         size:
                           description: |-
-                            size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller of
-                            4Gi and the maxSize of the first policy rule that allows the mount; for a copy of a snapshot, to its
-                            status.copySize. An existing copy can grow, but does not shrink.
+                            size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller
+                            of 4Gi and the maxSize of the first policy rule that allows the mount. A copy of a snapshot defaults to the
+                            snapshot's status.copySize. An existing copy can grow, but does not shrink.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
@@ -337,8 +341,8 @@ spec:
                       properties:
                         branch:
                           description: |-
-                            branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                            origin/BRANCH. Without it, HEAD is detached.
+                            branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                            commit. If branch is omitted, HEAD is detached.
                           maxLength: 250
                           minLength: 1
                           type: string
@@ -365,8 +369,8 @@ spec:
                           type: integer
                         secretName:
                           description: |-
-                            secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                            owned by the Pod.
+                            secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                            or be owned by the Pod.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -419,7 +423,7 @@ spec:
                         onlyWithOtherHome:
                           description: |-
                             onlyWithOtherHome mounts the folder only in Pods that also get another home folder. Use it to add a user's own
-                            home folder to the sandboxes that mount a team's.
+                            home folder to the sandboxes that mount a team's home folder.
                           type: boolean
                         path:
                           description: path is the directory beneath the shared volume,
@@ -448,7 +452,7 @@ spec:
                       - path
                       type: object
                     image:
-                      description: image has the files of an OCI image.
+                      description: image mounts the files of an OCI image.
                       properties:
                         reference:
                           description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -566,20 +570,20 @@ spec:
                         sources and for writable copies.
                       type: boolean
                     secret:
-                      description: secret has the keys of a Secret as files.
+                      description: secret mounts the keys of a Secret as files.
                       properties:
                         defaultMode:
                           description: |-
-                            defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. By default they are
+                            defaultMode sets the permission bits of the files, such as 0440 in YAML or 288 in JSON. By default they are
                             strict enough for ssh to accept a private key.
                           format: int32
                           maximum: 511
                           minimum: 1
                           type: integer
                         name:
-                          description: name is the Secret's name. It must have the
-                            label mounts.datalayer.io/mountable=true, or be owned
-                            by the Pod.
+                          description: |-
+                            name is the Secret's name. The Secret must carry the label mounts.datalayer.io/mountable=true, or be owned by the
+                            Pod.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -628,8 +632,8 @@ spec:
                       properties:
                         name:
                           description: |-
-                            name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
-                            allow a writable copy of the snapshot's base.
+                            name is the name of a MountSnapshot in this namespace. The copy is mounted once the snapshot is ready. The policy
+                            must allow a writable copy of the snapshot's base.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -639,8 +643,8 @@ spec:
                             rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                         secretName:
                           description: |-
-                            secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
-                            that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
+                            secretName names a Secret with credentials for a Git base. The Secret is needed only if the snapshot's stored
+                            copy of the base is missing or damaged. Defaults to the Secret in the snapshot's status.base.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -655,8 +659,8 @@ spec:
                       type: object
                     target:
                       description: |-
-                        target is the path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home: one to
-                        three names, as in models/nlp/bert.
+                        target is where the mount appears, relative to the mount path of the Pod's gateway volume (such as /mnt/datalayer
+                        or /home). It consists of one to three path segments, as in models/nlp/bert.
                       maxLength: 383
                       minLength: 1
                       type: string
@@ -666,13 +670,14 @@ spec:
                           not starting with '.' or '-'
                         rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
                     workspace:
-                      description: workspace is a writable copy whose changes a Workspace
-                        keeps beyond the Pod.
+                      description: 'workspace mounts a Workspace: a writable directory
+                        that is saved to the store, and so outlives the Pod.'
                       properties:
                         name:
                           description: |-
-                            name is the name of a Workspace in this namespace. The policy must allow a writable copy of its base and size,
-                            and must list it in workspaceNames if it is another user's. The mount waits while another Pod has it.
+                            name is the name of a Workspace in this namespace. The policy must allow a writable copy of the workspace's base
+                            and size. Another user's workspace must also be listed in the policy's workspaceNames. The mount waits while
+                            another Pod uses the workspace.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -682,13 +687,14 @@ spec:
                             rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                         template:
                           description: |-
-                            template creates the Workspace if it is missing, grows it, and corrects it until its first mount. It needs the
-                            rights to create, patch and delete Workspaces. Without it, the Workspace must exist.
+                            template creates the Workspace if it is missing, and grows it if it is too small. Until the first mount, a
+                            template can also replace the base. Using a template requires permission to create, patch and delete Workspaces.
+                            Without a template, the Workspace must already exist.
                           properties:
                             attempt:
-                              description: attempt has no meaning of its own. Raise
-                                it to apply the same template again, as after the
-                                Workspace was deleted.
+                              description: |-
+                                attempt is a counter. Increase it to apply an unchanged template again, for example after the Workspace was
+                                deleted.
                               format: int32
                               maximum: 2147483647
                               minimum: 1
@@ -698,27 +704,28 @@ spec:
                                 without files.
                               type: object
                             fork:
-                              description: fork is a checkpoint of another Workspace.
+                              description: fork is the checkpoint of another Workspace
+                                to start from.
                               properties:
                                 checkpoint:
-                                  description: checkpoint is the number of a kept
-                                    checkpoint. To fork the present state of a mounted
+                                  description: |-
+                                    checkpoint is the number of a checkpoint in that Workspace's history. To fork the present state of a mounted
                                     workspace, request a save first.
                                   format: int64
                                   maximum: 9007199254740991
                                   minimum: 1
                                   type: integer
                                 digest:
-                                  description: digest makes the fork fail unless the
-                                    checkpoint has this digest.
+                                  description: digest is optional. It must match the
+                                    checkpoint's digest, or the fork fails.
                                   maxLength: 71
                                   minLength: 71
                                   pattern: ^sha256:[0-9a-f]{64}$
                                   type: string
                                 workspace:
-                                  description: workspace is the name of a Workspace
-                                    in this namespace with the same user and policy.
-                                    It may be a fork itself.
+                                  description: |-
+                                    workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
+                                    be a fork.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
@@ -731,14 +738,14 @@ spec:
                               - workspace
                               type: object
                             git:
-                              description: git is a commit of a Git repository. If
-                                branch or depth is omitted, an existing workspace
-                                may have any.
+                              description: |-
+                                git is the Git commit to start from. If branch or depth is omitted, it is not compared with an existing
+                                workspace.
                               properties:
                                 branch:
                                   description: |-
-                                    branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                                    origin/BRANCH. Without it, HEAD is detached.
+                                    branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                                    commit. If branch is omitted, HEAD is detached.
                                   maxLength: 250
                                   minLength: 1
                                   type: string
@@ -767,8 +774,8 @@ spec:
                                   type: integer
                                 secretName:
                                   description: |-
-                                    secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                                    owned by the Pod.
+                                    secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                                    or be owned by the Pod.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
@@ -816,15 +823,17 @@ spec:
                                   && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                                   -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                             history:
-                              description: history is as in a Workspace, which keeps
-                                the fields that are omitted here.
+                              description: history defines which checkpoints are kept.
+                                Omitted fields keep their current values in an existing
+                                workspace.
                               minProperties: 1
                               properties:
                                 budget:
                                   description: |-
-                                    budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
-                                    Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-                                    lowered below the pinned checkpoints, and removing the field keeps the budget.
+                                    budget limits the storage that older checkpoints may use, and counts against the policy's limits.stored. When the
+                                    history exceeds the budget, some checkpoints are deleted and counted in status.droppedCheckpoints. Defaults to
+                                    four times the workspace's size. The budget cannot be lowered below the size of the pinned checkpoints. Removing
+                                    the field keeps the current budget.
                                   maxLength: 32
                                   type: string
                                   x-kubernetes-validations:
@@ -834,17 +843,17 @@ spec:
                                       && !quantity(self).isLessThan(quantity('1Mi'))
                                       && !quantity(self).isGreaterThan(quantity('64Ti'))
                                 keepDaily:
-                                  description: keepDaily is for how many of the last
-                                    days with a save one checkpoint is kept. Defaults
-                                    to 7.
+                                  description: keepDaily keeps one checkpoint per
+                                    day for this many recent days, counting only days
+                                    with a save. Defaults to 7.
                                   format: int32
                                   maximum: 30
                                   minimum: 0
                                   type: integer
                                 keepHourly:
-                                  description: keepHourly is for how many of the last
-                                    hours with a save one checkpoint is kept. Defaults
-                                    to 24.
+                                  description: |-
+                                    keepHourly keeps one checkpoint per hour for this many recent hours, counting only hours with a save. Defaults to
+                                    24.
                                   format: int32
                                   maximum: 48
                                   minimum: 0
@@ -858,14 +867,15 @@ spec:
                                   type: integer
                               type: object
                             idleTTLSeconds:
-                              description: idleTTLSeconds is as in a Workspace. If
-                                it is omitted, an existing one keeps its own.
+                              description: |-
+                                idleTTLSeconds deletes the workspace after it has been unused for this long. Omitting the field keeps the current
+                                TTL of an existing workspace.
                               format: int32
                               maximum: 2147483647
                               minimum: 1
                               type: integer
                             image:
-                              description: image is an OCI image.
+                              description: image is the OCI image to start from.
                               properties:
                                 reference:
                                   description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -885,21 +895,23 @@ spec:
                                   : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
                             revision:
                               description: |-
-                                revision is the branch or tag that git.commit was resolved from. A workspace that started from that name is
-                                continued although the name has moved, and HEAD continues any workspace of the repository. In both cases,
-                                git.commit may be 40 zeros.
+                                revision is the branch or tag that git.commit was resolved from. An existing workspace that started from the same
+                                revision is reused, even if the revision now points to another commit. HEAD matches any workspace of the
+                                repository. In both cases, git.commit may be 40 zeros.
                               maxLength: 256
                               minLength: 1
                               type: string
                             saveIntervalSeconds:
-                              description: saveIntervalSeconds is as in a Workspace.
+                              description: |-
+                                saveIntervalSeconds is the time between automatic saves while the workspace is mounted. A new workspace defaults
+                                to 300.
                               format: int32
                               maximum: 2147483647
                               minimum: 5
                               type: integer
                             size:
-                              description: size is the smallest size that the workspace
-                                must have, from 16Mi to 4Ti.
+                              description: size is the minimum size of the workspace,
+                                from 16Mi to 4Ti. A smaller workspace is grown.
                               maxLength: 32
                               type: string
                               x-kubernetes-validations:
@@ -909,12 +921,13 @@ spec:
                                   && !quantity(self).isLessThan(quantity('16Mi'))
                                   && !quantity(self).isGreaterThan(quantity('4Ti'))
                             snapshot:
-                              description: snapshot is a MountSnapshot.
+                              description: snapshot is the MountSnapshot to start
+                                from.
                               properties:
                                 name:
                                   description: |-
-                                    name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
-                                    allow a writable copy of the snapshot's base.
+                                    name is the name of a MountSnapshot in this namespace. The copy is mounted once the snapshot is ready. The policy
+                                    must allow a writable copy of the snapshot's base.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
@@ -924,8 +937,8 @@ spec:
                                     rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                                 secretName:
                                   description: |-
-                                    secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
-                                    that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
+                                    secretName names a Secret with credentials for a Git base. The Secret is needed only if the snapshot's stored
+                                    copy of the base is missing or damaged. Defaults to the Secret in the snapshot's status.base.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
@@ -939,9 +952,9 @@ spec:
                               - name
                               type: object
                             temporary:
-                              description: temporary is as in a Workspace. A template
-                                that can create a workspace continues only one that
-                                is equally temporary.
+                              description: |-
+                                temporary purges the workspace's files when the workspace is deleted, and makes idleTTLSeconds default to one
+                                day. If the template can create a workspace, an existing workspace is reused only if it agrees with this field.
                               type: boolean
                           type: object
                           x-kubernetes-validations:
@@ -1149,10 +1162,10 @@ spec:
             properties:
               conditions:
                 description: |-
-                  conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
-                  one, the final saves of removed workspaces are stored, and the copies in spec.discard are gone. Otherwise it has
-                  the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail,
-                  and ChangesLost while a mount has changesLost, until the Workspace's spec.acceptLoss accepts that.
+                  conditions contains Ready, and may contain Saved and ChangesLost. Ready is true when every mount is mounted in
+                  every selected Pod, and all unmounts, final saves and discards are complete. Otherwise its reason is the reason
+                  of the first Pod in pods, or NoPods. Saved appears while a workspace's saves fail. ChangesLost appears while a
+                  mount reports changesLost, until the loss is listed in the Workspace's spec.acceptLoss.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -1214,15 +1227,15 @@ spec:
                 x-kubernetes-list-type: map
               mounts:
                 description: |-
-                  mounts has the state of each target, including removed ones until they are unmounted. With several Pods, it is
-                  the state in the Pod that is furthest from ready.
+                  mounts reports the state of each target. A removed target stays listed until it is unmounted. If several Pods are
+                  selected, each entry describes the Pod that is furthest from ready.
                 items:
                   description: MountStatus is the state of one mount.
                   properties:
                     changesLost:
                       description: |-
-                        changesLost is set if the mount is a workspace that was resumed without some of its changes. It is there as soon as
-                        the state is Mounted, and concerns only this mount: the next resume does not have it.
+                        changesLost is set if the mount is a workspace that was resumed without some of its changes. The field appears as
+                        soon as the state is Mounted. Later mounts of the workspace do not report the same loss again.
                       properties:
                         cause:
                           description: |-
@@ -1232,9 +1245,9 @@ spec:
                           minLength: 1
                           type: string
                         savedAt:
-                          description: savedAt is the time of the checkpoint that
-                            the workspace has continued from. It is unset for the
-                            bare base.
+                          description: |-
+                            savedAt is the time of the checkpoint that the workspace resumed from. It is unset if the workspace started again
+                            from its base.
                           format: date-time
                           type: string
                       required:
@@ -1247,12 +1260,13 @@ spec:
                       minLength: 1
                       type: string
                     message:
-                      description: message explains the state to people.
+                      description: message is a human-readable explanation of the
+                        state.
                       maxLength: 1024
                       minLength: 1
                       type: string
                     reason:
-                      description: reason is the cause of the state, for programs,
+                      description: reason is the machine-readable cause of the state,
                         such as PolicyDenied or TargetTaken.
                       maxLength: 128
                       minLength: 1
@@ -1287,15 +1301,16 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               pods:
-                description: 'pods has the state in up to 20 Pods: first the ones
-                  with a failure, then the other ones that are not ready.'
+                description: |-
+                  pods reports the state of up to 20 Pods. Pods with a failure come first, followed by other Pods that are not
+                  ready.
                 items:
                   description: PodStatus is the state of the object's mounts in one
                     Pod.
                   properties:
                     message:
-                      description: message explains to people which mounts are missing,
-                        and why.
+                      description: message explains which mounts are missing, and
+                        why.
                       maxLength: 1024
                       minLength: 1
                       type: string
@@ -1305,8 +1320,8 @@ spec:
                       minLength: 1
                       type: string
                     ready:
-                      description: ready is true if the Pod has all mounts, and no
-                        removed one.
+                      description: ready is true if every mount is mounted in the
+                        Pod, and every removed mount is unmounted.
                       type: boolean
                     reason:
                       description: reason is the reason of the Pod's first failed
@@ -1345,20 +1360,21 @@ spec:
                 type: string
               totalPods:
                 description: totalPods is the number of Pods that are selected, or
-                  still have a mount of this object.
+                  in which a mount of this binding remains.
                 format: int32
                 maximum: 2147483647
                 minimum: 1
                 type: integer
               unmountedCopies:
                 description: |-
-                  unmountedCopies are the writable copies of this object's user that the Pod keeps but does not mount. They take
-                  space until they are discarded. They are listed only if one Pod is selected.
+                  unmountedCopies lists the user's writable copies that were unmounted from the Pod and still hold their changes.
+                  They take space until they are discarded. They are listed only if one Pod is selected.
                 items:
                   description: CopyStatus describes a writable copy that is not mounted.
                   properties:
                     base:
-                      description: base describes the copy's base to people.
+                      description: base is a human-readable description of the source
+                        that the copy started from.
                       maxLength: 1024
                       minLength: 1
                       type: string
@@ -1387,8 +1403,9 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               workspaces:
-                description: workspaces has the workspaces in mounts, including removed
-                  ones until their final save is stored.
+                description: |-
+                  workspaces lists the workspaces that the binding mounts. A removed workspace stays listed until its final save is
+                  stored.
                 items:
                   description: WorkspaceMountStatus describes the workspace at one
                     target of a MountBinding.
@@ -1401,16 +1418,16 @@ spec:
                       type: string
                     awaitedRecord:
                       description: |-
-                        awaitedRecord is set while the Workspace's status is behind, and has not shown that writer yet. It is the last
-                        record that the writer has reported. The final save is not confirmed until the Workspace's status.record has
-                        reached it.
+                        awaitedRecord is the number of the last store record that the writer reported. It is set while the Workspace's
+                        status does not show the writer yet. The final save is not confirmed until the Workspace's status.record reaches
+                        this number.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1
                       type: integer
                     created:
-                      description: created is true if that template has created the
-                        Workspace.
+                      description: created is true if the mount's template created
+                        the Workspace.
                       type: boolean
                     name:
                       description: name is the name of the Workspace.
@@ -1430,15 +1447,16 @@ spec:
                       minimum: 1
                       type: integer
                     writer:
-                      description: writer is the ID of the copy in this object's Pod,
-                        from the mount until its final save is stored.
+                      description: |-
+                        writer is the ID of the workspace's writable copy in the selected Pod. It is set from the mount until the final
+                        save is stored.
                       maxLength: 64
                       minLength: 1
                       pattern: ^\w[\w.-]*$
                       type: string
                     writtenBytes:
-                      description: writtenBytes is how many of those bytes have been
-                        written.
+                      description: writtenBytes is how many of the totalBytes have
+                        been written.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1

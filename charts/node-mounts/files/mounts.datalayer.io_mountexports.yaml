@@ -18,9 +18,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountExport authorizes one read of a MountSnapshot or a Workspace, such as a file, a diff or an export. For each, a
-          client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token to the
-          workspace controller. The object is deleted when the token is used, or after five minutes.
+          MountExport authorizes one read of a MountSnapshot or a Workspace, such as a file, a diff or an export. For each
+          read, a client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token
+          to the workspace controller. The object is deleted when the token is used, or after five minutes.
         properties:
           apiVersion:
             description: |-
@@ -45,12 +45,13 @@ spec:
             properties:
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
-                  "delegate". If it is set, only the author or an administrator may change or delete the object.
+                  author identifies the user who creates the object, as `kubectl auth whoami` shows them. It is required unless the
+                  requester is granted the verb "delegate" on the policy. If author is set, only that user or an administrator may
+                  change or delete the object.
                 properties:
                   groups:
                     description: groups are the user's groups. It is enough to list
-                      those through which the user has the required rights.
+                      the groups that grant the required permissions.
                     items:
                       maxLength: 512
                       type: string

@@ -64,16 +64,16 @@ spec:
             description: spec lists what is allowed. Everything else is refused.
             properties:
               allow:
-                description: allow has the rules. A mount is allowed if a single rule
-                  allows its source and all its options.
+                description: allow lists the rules. A mount is allowed if a single
+                  rule allows its source and all its options.
                 items:
                   description: |-
                     Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
                     persistentVolumeClaim, image or empty. A snapshot or a workspace needs a rule for its base.
 
                     Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
-                    number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
-                    empty one matches nothing. A segment has at most one variable or "*".
+                    number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; a
+                    variable with an empty value matches nothing. A segment may contain at most one variable or "*".
                   properties:
                     allowExec:
                       description: |-
@@ -123,8 +123,9 @@ spec:
                               most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
                             rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
                         prefix:
-                          description: prefix is a pattern, such as "$(namespace)/**",
-                            or "**" for any. Without it, the mount must have no prefix.
+                          description: |-
+                            prefix is a pattern, such as "$(namespace)/**", or "**" for any. If it is omitted, the mount must not set a
+                            prefix.
                           maxLength: 512
                           minLength: 1
                           type: string
@@ -163,13 +164,14 @@ spec:
                       - name
                       type: object
                     copyOnWrite:
-                      description: copyOnWrite limits the writable copies of git,
-                        image, sharedFolder and empty. By default they may have 4Gi.
+                      description: |-
+                        copyOnWrite limits the writable copies of git, image, sharedFolder and empty. By default each copy is limited to
+                        4Gi.
                       properties:
                         maxHistoryBudget:
                           description: |-
-                            maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that sets
-                            no budget gets at most this one.
+                            maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that
+                            sets no budget is also limited to this value.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
@@ -187,8 +189,9 @@ spec:
                             rule: self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
                               && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
                         snapshotNames:
-                          description: snapshotNames are the MountSnapshots that a
-                            copy may start from, besides those of its own user.
+                          description: |-
+                            snapshotNames lists other users' MountSnapshots that a copy may start from. A user's own snapshots need not be
+                            listed.
                           items:
                             description: NamePattern is a Pattern for one name.
                             maxLength: 512
@@ -330,8 +333,8 @@ spec:
                       type: object
                     owners:
                       description: |-
-                        owners are the "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and
-                        its files belong to the Pod's user.
+                        owners lists the "uid:gid" values that a mount may set as its owner, or "*" for any. By default a mount may not
+                        set an owner, and its files belong to the Pod's user.
                       items:
                         maxLength: 21
                         pattern: ^([*]|(0|[1-9][0-9]{0,9}):(0|[1-9][0-9]{0,9}))$
@@ -355,7 +358,7 @@ spec:
                             rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
                         subPath:
                           description: subPath is a pattern, such as "**" for any.
-                            Without it, the mount must have no subPath.
+                            If it is omitted, the mount must not set a subPath.
                           maxLength: 512
                           minLength: 1
                           type: string
@@ -433,21 +436,22 @@ spec:
                 x-kubernetes-list-type: atomic
               limits:
                 description: |-
-                  limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
-                  is unmounted or deleted. They apply to every object with an author or a user. They default to
-                  100 objects, 160Gi of nodeDisk, 8 holders and 1Ti stored.
+                  limits caps the resources of each user in a namespace. A request that would exceed a limit is refused; nothing is
+                  unmounted or deleted. The limits apply to every object that sets an author or a user. The defaults are 100
+                  objects, 160Gi of nodeDisk, 8 holders and 1Ti stored.
                 properties:
                   holders:
-                    description: holders is the number of holder Pods that were started
-                      for the user's volumes and images, and have not exited.
+                    description: |-
+                      holders is the number of holder Pods that have not exited. A holder Pod makes one of the user's
+                      PersistentVolumeClaims or images available on a node.
                     format: int32
                     maximum: 2147483647
                     minimum: 0
                     type: integer
                   nodeDisk:
                     description: |-
-                      nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot and of the parent's
-                      checkpoint beneath it. The second half is for the temporary files of saves.
+                      nodeDisk is the disk space on nodes. Each writable copy, mounted or not, counts twice its size, to leave room for
+                      the temporary files of saves. The snapshot and the parent checkpoint that a copy starts from count as well.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -463,8 +467,8 @@ spec:
                     type: integer
                   stored:
                     description: |-
-                      stored is the size of the snapshots, and three times that of each workspace, with its history's budget, its base
-                      and its recovered changes. Retained data counts until it is purged.
+                      stored is the space in the store. Each snapshot counts its size. Each workspace counts three times its size, plus
+                      its history budget, its base and its recovered changes. Retained data counts until it is purged.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -537,8 +541,8 @@ spec:
                 type: integer
               conditions:
                 description: |-
-                  conditions has the Ready condition. It is false if a part of the policy can never match, such as an invalid
-                  selector or a label that is not listed in the chart's controller.labels.
+                  conditions contains the Ready condition, which is false if a part of the policy can never match, such as an
+                  invalid selector or a label that is not listed in the chart's controller.labels.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.

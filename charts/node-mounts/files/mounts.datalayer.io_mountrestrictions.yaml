@@ -26,14 +26,14 @@ spec:
       openAPIV3Schema:
         description: |-
           MountRestriction lists the users who have reached a limit on objects in a namespace, so that admission can refuse
-          their new ones. It has the name of that namespace, and exists only while a limit is reached there. Only the
-          controller writes it. It is cluster-scoped, so that the owner of the namespace can neither change it nor keep it
-          from being created.
+          further objects from them. It is named after that namespace, and exists only while a limit is reached there. Only the
+          controller writes it. It is cluster-scoped, so that the owner of the namespace can neither change it nor keep it from
+          being created.
         properties:
           allAuthors:
             description: |-
-              allAuthors is the message with which every new object with an author, and every new Secret of a bridge, is
-              refused. If it is unset, only those of the listed users are refused.
+              allAuthors makes admission refuse every new object with an author and every new bridge Secret. Its value
+              is the refusal message. If it is unset, only the listed users are refused.
             maxLength: 1024
             minLength: 1
             type: string
@@ -55,13 +55,14 @@ spec:
           metadata:
             type: object
           objectLimits:
-            description: objectLimits has the limits.objects of each policy that selects
-              the namespace, followed by the default for authors.
+            description: |-
+              objectLimits lists the limits.objects of each policy that selects the namespace, followed by the default for
+              authors.
             items:
               description: ObjectLimit is the limits.objects of a policy.
               properties:
                 objects:
-                  description: objects is how many objects a user may have under that
+                  description: objects is how many objects a user may own under that
                     policy.
                   format: int32
                   maximum: 2147483647
@@ -81,8 +82,8 @@ spec:
             type: array
             x-kubernetes-list-type: atomic
           users:
-            description: users have reached one of the objectLimits, or the limit
-              on the Secrets of bridges.
+            description: users lists the users who reached one of the objectLimits,
+              or the limit on bridge Secrets.
             items:
               description: RestrictedUser is a user who has reached a limit.
               properties:

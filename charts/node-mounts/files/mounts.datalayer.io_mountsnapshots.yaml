@@ -48,8 +48,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountSnapshot is a checkpoint of a Workspace, copied out under its own name to share it or to outlive the workspace.
-          Copies and workspaces of the namespace can start from it. Deleting it does not affect those, and retains its content.
+          MountSnapshot is a named copy of one checkpoint of a Workspace. Use it to share that state, or to keep the state
+          after the workspace is deleted. Writable copies and workspaces in the same namespace can start from a snapshot, and
+          are not affected by its deletion. The content of a deleted snapshot is retained.
         properties:
           apiVersion:
             description: |-
@@ -73,12 +74,13 @@ spec:
             properties:
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
-                  "delegate". If it is set, only the author or an administrator may change or delete the object.
+                  author identifies the user who creates the object, as `kubectl auth whoami` shows them. It is required unless the
+                  requester is granted the verb "delegate" on the policy. If author is set, only that user or an administrator may
+                  change or delete the object.
                 properties:
                   groups:
                     description: groups are the user's groups. It is enough to list
-                      those through which the user has the required rights.
+                      the groups that grant the required permissions.
                     items:
                       maxLength: 512
                       type: string
@@ -95,8 +97,8 @@ spec:
                 type: object
               image:
                 description: |-
-                  image is the digest of status.base.image under another repository, as when the registry has moved. New copies and
-                  workspaces pull it from there.
+                  image is a new location for the base image, for example after a registry move. It must name the same digest as
+                  status.base.image. New copies and workspaces pull the image from this location.
                 properties:
                   reference:
                     description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -135,18 +137,20 @@ spec:
                 minLength: 1
                 type: string
               workspace:
-                description: workspace names a Workspace, mounted or not. To include
-                  the latest changes of a mounted one, request a save first.
+                description: |-
+                  workspace names a Workspace, mounted or not. To include the latest changes of a mounted workspace, request a save
+                  first.
                 properties:
                   checkpoint:
-                    description: checkpoint is the number of a kept checkpoint.
+                    description: checkpoint is the number of a checkpoint in the workspace's
+                      history.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   digest:
-                    description: digest makes the snapshot fail unless the checkpoint
-                      has this digest.
+                    description: digest is optional. It must match the checkpoint's
+                      digest, or the snapshot fails.
                     maxLength: 71
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
@@ -161,8 +165,9 @@ spec:
                         digits, ''-'' and ''.'''
                       rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   recovered:
-                    description: recovered selects the changes of a writer in the
-                      Workspace's status.recovered.
+                    description: |-
+                      recovered selects changes that were recovered after a takeover. Set it to a writer ID from the Workspace's
+                      status.recovered.
                     maxLength: 64
                     minLength: 1
                     pattern: ^\w[\w.-]*$
@@ -210,24 +215,25 @@ spec:
             minProperties: 1
             properties:
               adopted:
-                description: adopted is true if the data is that of an earlier object.
+                description: adopted is true if the snapshot took over the retained
+                  data of an earlier MountSnapshot.
                 type: boolean
               base:
-                description: base is what the changes apply to, and so the base of
-                  its copies.
+                description: base is the source that the snapshot's changes apply
+                  to. Copies of the snapshot use the same base.
                 properties:
                   empty:
                     description: empty is the base of a scratch directory.
                     type: object
                   git:
                     description: |-
-                      git is a commit. It has no branch, because the snapshot has the copy's branches. Once a node has mounted it, its url
-                      is the one that has served the commit.
+                      git is the base commit. It names no branch, because branches are saved with the changes. After a node mounts the
+                      base, url is the URL that the commit was fetched from.
                     properties:
                       branch:
                         description: |-
-                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                          origin/BRANCH. Without it, HEAD is detached.
+                          branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                          commit. If branch is omitted, HEAD is detached.
                         maxLength: 250
                         minLength: 1
                         type: string
@@ -253,8 +259,8 @@ spec:
                         type: integer
                       secretName:
                         description: |-
-                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                          owned by the Pod.
+                          secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                          or be owned by the Pod.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -298,8 +304,9 @@ spec:
                         && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                         -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                   image:
-                    description: image is an image. Once a node has mounted it, its
-                      repository is the one that has served the digest.
+                    description: |-
+                      image is the base image. After a node mounts the base, the reference names the repository that the image was
+                      pulled from.
                     properties:
                       reference:
                         description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -318,13 +325,14 @@ spec:
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
                   movedTo:
                     description: movedTo is the reference that the next mount pulls,
-                      if that is not the one in image.
+                      if it differs from image.
                     maxLength: 1024
                     minLength: 1
                     type: string
                   stored:
-                    description: stored is true if the store has the files of git.
-                      A mount then needs neither the Git server nor a Secret.
+                    description: |-
+                      stored is true if the store contains the files of the Git base. A mount then needs neither the Git server nor a
+                      Secret.
                     type: boolean
                   summary:
                     description: summary describes the base for kubectl get.
@@ -357,9 +365,9 @@ spec:
                 type: object
               conditions:
                 description: |-
-                  conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
-                  WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final. It also has
-                  Damaged while some stored data cannot be read.
+                  conditions contains the Ready condition, which is true once the snapshot is stored. Until then its reason is
+                  WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final. The
+                  Damaged condition appears while some stored data cannot be read.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -431,16 +439,17 @@ spec:
                 minLength: 1
                 type: string
               diskBytes:
-                description: diskBytes is the most that the snapshot's changes take
-                  on a node. Each copy counts that against limits.nodeDisk.
+                description: |-
+                  diskBytes is the maximum disk space that the snapshot's changes use on a node. It counts against the policy's
+                  limits.nodeDisk once for each copy.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
               objectUID:
                 description: |-
-                  objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
-                  as from a backup, is ignored.
+                  objectUID is the UID of the object for which this status was written. A status with another object's UID, such as
+                  a status restored from a backup, is ignored.
                 maxLength: 64
                 minLength: 1
                 type: string
@@ -458,8 +467,9 @@ spec:
                 pattern: ^[a-z0-9-]+$
                 type: string
               totalBytes:
-                description: totalBytes is the same size in bytes. While the snapshot
-                  is in progress, it is unset or an estimate.
+                description: |-
+                  totalBytes is the snapshot's size in the store, in bytes. While the snapshot is in progress, it is unset or an
+                  estimate.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1

@@ -54,9 +54,10 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          RetainedData shows the files of a Workspace or a MountSnapshot that no longer exists. The workspace controller creates
-          it from the store, so deleting it purges nothing. To purge the files, set the annotation mounts.datalayer.io/purge to
-          its UID. Data of an earlier namespace or of another cluster appears only in the release's namespace.
+          RetainedData represents the stored files of a Workspace or a MountSnapshot that no longer exists. The workspace
+          controller derives this object from the store, so deleting the object purges nothing. To purge the files, set the
+          annotation mounts.datalayer.io/purge to the object's UID. Data of an earlier namespace or of another cluster appears
+          only in the release's namespace.
         properties:
           apiVersion:
             description: |-
@@ -66,15 +67,17 @@ spec:
               More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
             type: string
           data:
-            description: data describes what the store has.
+            description: data describes the stored files and the object that owned
+              them.
             properties:
               base:
-                description: base describes what the changes apply to.
+                description: base describes the source that the workspace or snapshot
+                  started from.
                 maxLength: 4096
                 minLength: 1
                 type: string
               bytes:
-                description: bytes is what counts against the owner's limits.stored.
+                description: bytes is the size that counts against the owner's limits.stored.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -86,13 +89,14 @@ spec:
                 minLength: 1
                 type: string
               deletedAt:
-                description: 'deletedAt is when the retention began: at the deletion,
-                  or again for an object that is to adopt the data.'
+                description: |-
+                  deletedAt is the start of the retention period, normally the time of the deletion. The period restarts when a new
+                  object is about to adopt the data.
                 format: date-time
                 type: string
               forks:
-                description: forks are the names of the forks that need the data.
-                  Its purge waits for them.
+                description: forks lists the forks that depend on the data. The data
+                  is not purged while they exist.
                 items:
                   description: Text is a short string that only a controller writes.
                   maxLength: 1024
@@ -102,23 +106,25 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               kind:
-                description: kind is the kind of the object that had the data.
+                description: kind is the kind of the object that owned the data.
                 enum:
                 - Workspace
                 - MountSnapshot
                 type: string
               name:
-                description: name is the name of that object.
+                description: name is the name of the object that owned the data.
                 maxLength: 1024
                 minLength: 1
                 type: string
               namespace:
-                description: namespace is the namespace of that object.
+                description: namespace is the namespace of the object that owned the
+                  data.
                 maxLength: 1024
                 minLength: 1
                 type: string
               namespaceUID:
-                description: namespaceUID is the UID that the namespace had.
+                description: namespaceUID is the UID of the namespace that owned the
+                  data.
                 maxLength: 63
                 minLength: 1
                 type: string
@@ -130,14 +136,14 @@ spec:
                       false if it is from the spec.user that a service has set.
                     type: boolean
                   policy:
-                    description: policy is the MountPolicy of the object that had
+                    description: policy is the MountPolicy of the object that owned
                       the data.
                     maxLength: 253
                     minLength: 1
                     type: string
                   user:
-                    description: user is the user's name. It is unset for a service
-                      that has named none.
+                    description: user is the user's name. It is unset if a service
+                      created the object without naming a user.
                     maxLength: 255
                     minLength: 1
                     type: string
@@ -151,9 +157,10 @@ spec:
                 type: string
               reason:
                 description: |-
-                  reason is Deleted, or ObjectMissing if the controller has seen no deletion. In the release's namespace, it is
-                  NamespaceGone, OtherNamespace if a later namespace has the same name, OtherCluster, or Unreadable if its newest
-                  record is damaged. The other fields may then be outdated or "unknown".
+                  reason explains why the data is retained. Deleted means that its object was deleted. ObjectMissing means that the
+                  object is gone, but the controller saw no deletion. The other reasons appear only in the release's namespace:
+                  NamespaceGone, OtherNamespace (the namespace was recreated), OtherCluster, and Unreadable (the newest metadata in
+                  the store is damaged). With Unreadable, the other fields may be outdated or "unknown".
                 enum:
                 - Deleted
                 - ObjectMissing
@@ -163,38 +170,40 @@ spec:
                 - Unreadable
                 type: string
               storeID:
-                description: storeID is the status.storeID of that object.
+                description: storeID is the status.storeID of the object that owned
+                  the data.
                 maxLength: 64
                 minLength: 1
                 pattern: ^[a-z0-9-]+$
                 type: string
               workspace:
                 description: |-
-                  workspace has the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot, and for
-                  a deleted temporary workspace that only its forks keep.
+                  workspace describes the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot,
+                  and for a deleted temporary workspace that is retained only for its forks.
                 properties:
                   fork:
-                    description: fork is as in the Workspace.
+                    description: fork is the checkpoint that the Workspace was forked
+                      from.
                     properties:
                       checkpoint:
-                        description: checkpoint is the number of a kept checkpoint.
-                          To fork the present state of a mounted workspace, request
-                          a save first.
+                        description: |-
+                          checkpoint is the number of a checkpoint in that Workspace's history. To fork the present state of a mounted
+                          workspace, request a save first.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
                         type: integer
                       digest:
-                        description: digest makes the fork fail unless the checkpoint
-                          has this digest.
+                        description: digest is optional. It must match the checkpoint's
+                          digest, or the fork fails.
                         maxLength: 71
                         minLength: 71
                         pattern: ^sha256:[0-9a-f]{64}$
                         type: string
                       workspace:
-                        description: workspace is the name of a Workspace in this
-                          namespace with the same user and policy. It may be a fork
-                          itself.
+                        description: |-
+                          workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
+                          be a fork.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -207,12 +216,13 @@ spec:
                     - workspace
                     type: object
                   git:
-                    description: git is as in the Workspace.
+                    description: git is the Git commit that the Workspace started
+                      from.
                     properties:
                       branch:
                         description: |-
-                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                          origin/BRANCH. Without it, HEAD is detached.
+                          branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                          commit. If branch is omitted, HEAD is detached.
                         maxLength: 250
                         minLength: 1
                         type: string
@@ -238,8 +248,8 @@ spec:
                         type: integer
                       secretName:
                         description: |-
-                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                          owned by the Pod.
+                          secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                          or be owned by the Pod.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -283,14 +293,15 @@ spec:
                         && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                         -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                   history:
-                    description: history is as in the Workspace.
+                    description: history defines which checkpoints the Workspace kept.
                     minProperties: 1
                     properties:
                       budget:
                         description: |-
-                          budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
-                          Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-                          lowered below the pinned checkpoints, and removing the field keeps the budget.
+                          budget limits the storage that older checkpoints may use, and counts against the policy's limits.stored. When the
+                          history exceeds the budget, some checkpoints are deleted and counted in status.droppedCheckpoints. Defaults to
+                          four times the workspace's size. The budget cannot be lowered below the size of the pinned checkpoints. Removing
+                          the field keeps the current budget.
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
@@ -298,15 +309,17 @@ spec:
                           rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') &&
                             !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))
                       keepDaily:
-                        description: keepDaily is for how many of the last days with
-                          a save one checkpoint is kept. Defaults to 7.
+                        description: keepDaily keeps one checkpoint per day for this
+                          many recent days, counting only days with a save. Defaults
+                          to 7.
                         format: int32
                         maximum: 30
                         minimum: 0
                         type: integer
                       keepHourly:
-                        description: keepHourly is for how many of the last hours
-                          with a save one checkpoint is kept. Defaults to 24.
+                        description: |-
+                          keepHourly keeps one checkpoint per hour for this many recent hours, counting only hours with a save. Defaults to
+                          24.
                         format: int32
                         maximum: 48
                         minimum: 0
@@ -320,7 +333,8 @@ spec:
                         type: integer
                     type: object
                   image:
-                    description: image is as in the Workspace.
+                    description: image is the OCI image that the Workspace started
+                      from.
                     properties:
                       reference:
                         description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -343,7 +357,8 @@ spec:
                     minLength: 1
                     type: string
                   revision:
-                    description: revision is as in the Workspace.
+                    description: revision is the branch or tag that git.commit was
+                      resolved from.
                     maxLength: 256
                     minLength: 1
                     type: string
@@ -353,13 +368,13 @@ spec:
                     pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                     type: string
                   snapshot:
-                    description: snapshot is as in the Workspace. The MountSnapshot
-                      need not exist any more.
+                    description: snapshot is the MountSnapshot that the Workspace
+                      started from. The MountSnapshot need not exist any more.
                     properties:
                       name:
                         description: |-
-                          name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
-                          allow a writable copy of the snapshot's base.
+                          name is the name of a MountSnapshot in this namespace. The copy is mounted once the snapshot is ready. The policy
+                          must allow a writable copy of the snapshot's base.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -369,8 +384,8 @@ spec:
                           rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                       secretName:
                         description: |-
-                          secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
-                          that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
+                          secretName names a Secret with credentials for a Git base. The Secret is needed only if the snapshot's stored
+                          copy of the base is missing or damaged. Defaults to the Secret in the snapshot's status.base.
                         maxLength: 253
                         minLength: 1
                         type: string

@@ -75,9 +75,10 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          Workspace is a writable copy that outlives its Pod: it is saved to the store, and continues in the next Pod
-          that mounts it, on any node. One Pod has it at a time. Deleting it waits while it is mounted. Its files are then
-          retained, and a new Workspace with the same name and owner adopts them, unless it is temporary.
+          Workspace is a writable directory that outlives its Pod. Its changes are saved to the store, and restored in the next
+          Pod that mounts it, on any node. Only one Pod can mount a workspace at a time, and deletion waits until the workspace
+          is unmounted. Unless the workspace is temporary, its files are retained after deletion, and a new Workspace with the
+          same name and owner adopts them.
         properties:
           apiVersion:
             description: |-
@@ -102,27 +103,27 @@ spec:
             properties:
               abandon:
                 description: |-
-                  abandon locks the workspace for ever if it is this object's UID, unless a node has opened it. The controller sets
-                  it before it replaces a workspace that a MountBinding corrects.
+                  abandon permanently prevents mounts of a workspace that no node has opened yet. Its value must be the Workspace's
+                  UID. The controller sets it before replacing a Workspace that does not match a MountBinding's template.
                 maxLength: 64
                 minLength: 1
                 type: string
               acceptDamage:
                 description: |-
-                  acceptDamage is the value "damaged-NUMBER" that the condition Damaged names. The next Pod then continues without the
-                  damaged files. That deletes nothing.
+                  acceptDamage lets the next Pod resume without the damaged files. Set it to the value "damaged-NUMBER" from the
+                  Damaged condition. Accepting damage deletes nothing.
                 maxLength: 64
                 minLength: 1
                 pattern: ^damaged-[0-9]+$
                 type: string
               acceptLoss:
                 description: |-
-                  acceptLoss clears the condition ChangesLost if it lists the value that the condition names: a writer, or
-                  status.lostRecord. That deletes nothing.
+                  acceptLoss acknowledges lost changes, and clears the ChangesLost condition. Add the value that the condition
+                  names, which is a writer ID or status.lostRecord. Accepting a loss deletes nothing.
                 items:
                   description: |-
-                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of
-                    another loss: "damaged-NUMBER" or "record-NUMBER".
+                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept "damaged-NUMBER",
+                    which identifies damaged data, or "record-NUMBER", which identifies a rollback of the store.
                   maxLength: 64
                   minLength: 1
                   pattern: ^\w[\w.-]*$
@@ -132,12 +133,13 @@ spec:
                 x-kubernetes-list-type: set
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
-                  "delegate". If it is set, only the author or an administrator may change or delete the object.
+                  author identifies the user who creates the object, as `kubectl auth whoami` shows them. It is required unless the
+                  requester is granted the verb "delegate" on the policy. If author is set, only that user or an administrator may
+                  change or delete the object.
                 properties:
                   groups:
                     description: groups are the user's groups. It is enough to list
-                      those through which the user has the required rights.
+                      the groups that grant the required permissions.
                     items:
                       maxLength: 512
                       type: string
@@ -153,12 +155,13 @@ spec:
                 - name
                 type: object
               discard:
-                description: discard lists writers whose recovered changes are deleted,
-                  also if those arrive later. See status.recovered.
+                description: |-
+                  discard deletes recovered changes. List the writer IDs from status.recovered. Changes that a listed writer stores
+                  later are deleted too.
                 items:
                   description: |-
-                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of
-                    another loss: "damaged-NUMBER" or "record-NUMBER".
+                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept "damaged-NUMBER",
+                    which identifies damaged data, or "record-NUMBER", which identifies a rollback of the store.
                   maxLength: 64
                   minLength: 1
                   pattern: ^\w[\w.-]*$
@@ -168,26 +171,27 @@ spec:
                 x-kubernetes-list-type: set
               dropHistory:
                 description: |-
-                  dropHistory asks for older checkpoints to be removed for good. A request that the object is created with is never
-                  carried out.
+                  dropHistory permanently deletes older checkpoints. A request that is already set when the Workspace is created is
+                  never carried out.
                 properties:
                   before:
-                    description: before is the number of the oldest checkpoint that
-                      stays. By default only the newest one stays.
+                    description: before is the number of the oldest checkpoint to
+                      keep. By default only the newest checkpoint is kept.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   digest:
-                    description: digest makes the drop fail unless that checkpoint
-                      has this digest.
+                    description: digest is optional. It must match the digest of the
+                      oldest checkpoint to keep, or the request fails.
                     maxLength: 71
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
                   request:
-                    description: request must be higher than status.dropHistory.request.
-                      The drop has ended once that is at least as high.
+                    description: |-
+                      request starts the deletion when it is set higher than status.dropHistory.request. The deletion is finished when
+                      status.dropHistory.request reaches this number.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -203,27 +207,28 @@ spec:
                   rule: '!has(self.digest) || has(self.before)'
               fork:
                 description: |-
-                  fork is a checkpoint of another Workspace, which keeps it until this one is purged. A fork is always temporary, and its
-                  default size is that of the other Workspace.
+                  fork is the checkpoint of another Workspace to start from. The checkpoint is kept until the fork is purged. A
+                  fork is always temporary, and its size defaults to the size of the other Workspace.
                 properties:
                   checkpoint:
-                    description: checkpoint is the number of a kept checkpoint. To
-                      fork the present state of a mounted workspace, request a save
-                      first.
+                    description: |-
+                      checkpoint is the number of a checkpoint in that Workspace's history. To fork the present state of a mounted
+                      workspace, request a save first.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   digest:
-                    description: digest makes the fork fail unless the checkpoint
-                      has this digest.
+                    description: digest is optional. It must match the checkpoint's
+                      digest, or the fork fails.
                     maxLength: 71
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
                   workspace:
-                    description: workspace is the name of a Workspace in this namespace
-                      with the same user and policy. It may be a fork itself.
+                    description: |-
+                      workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
+                      be a fork.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -240,19 +245,19 @@ spec:
                   rule: self == oldSelf
               fromTemplate:
                 description: |-
-                  fromTemplate is true if the controller has created the object from a MountBinding's template. Until a node opens
-                  it, a later template then also corrects it to a smaller size, or to another commit of its revision.
+                  fromTemplate is true if the controller created the Workspace from a MountBinding's template. Until a node opens
+                  such a workspace, a later template can also reduce its size, or move it to another commit of the same revision.
                 type: boolean
               git:
                 description: |-
-                  git is a commit of a Git repository. The workspace stores it after the first mount, and then needs neither the
-                  server nor the Secret. Its url and secretName may change, as when the repository has moved: the next mount then
-                  fetches the commit from the new url.
+                  git is the Git commit to start from. The commit is stored after the first mount, and the workspace then needs
+                  neither the Git server nor the Secret. If the repository moves, url and secretName may be changed; the next mount
+                  then fetches the commit from the new url.
                 properties:
                   branch:
                     description: |-
-                      branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                      origin/BRANCH. Without it, HEAD is detached.
+                      branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                      commit. If branch is omitted, HEAD is detached.
                     maxLength: 250
                     minLength: 1
                     type: string
@@ -278,8 +283,8 @@ spec:
                     type: integer
                   secretName:
                     description: |-
-                      secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                      owned by the Pod.
+                      secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                      or be owned by the Pod.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -332,9 +337,10 @@ spec:
                 properties:
                   budget:
                     description: |-
-                      budget is how many bytes the older checkpoints may add to the store, and counts against the policy's limits.stored.
-                      Above it, some are dropped, and status.droppedCheckpoints reports that. Defaults to four times the size. It cannot be
-                      lowered below the pinned checkpoints, and removing the field keeps the budget.
+                      budget limits the storage that older checkpoints may use, and counts against the policy's limits.stored. When the
+                      history exceeds the budget, some checkpoints are deleted and counted in status.droppedCheckpoints. Defaults to
+                      four times the workspace's size. The budget cannot be lowered below the size of the pinned checkpoints. Removing
+                      the field keeps the current budget.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -342,15 +348,16 @@ spec:
                       rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi'))
                         && !quantity(self).isGreaterThan(quantity('64Ti'))
                   keepDaily:
-                    description: keepDaily is for how many of the last days with a
-                      save one checkpoint is kept. Defaults to 7.
+                    description: keepDaily keeps one checkpoint per day for this many
+                      recent days, counting only days with a save. Defaults to 7.
                     format: int32
                     maximum: 30
                     minimum: 0
                     type: integer
                   keepHourly:
-                    description: keepHourly is for how many of the last hours with
-                      a save one checkpoint is kept. Defaults to 24.
+                    description: |-
+                      keepHourly keeps one checkpoint per hour for this many recent hours, counting only hours with a save. Defaults to
+                      24.
                     format: int32
                     maximum: 48
                     minimum: 0
@@ -365,19 +372,19 @@ spec:
                 type: object
               idleTTLSeconds:
                 description: |-
-                  idleTTLSeconds deletes the workspace once it has been unused for so long: since status.lastUsedAt, or since this
-                  object became ready if that is later. Its files are retained, unless it is temporary. It is kept while a
-                  MountBinding or a fork needs it, or anything is not saved; the condition Ready says why. Setting it needs the verb
-                  delete.
+                  idleTTLSeconds deletes the workspace after it has been unused for this long. The time counts from
+                  status.lastUsedAt, or from when the Workspace became ready, whichever is later. The files are retained unless the
+                  workspace is temporary. A workspace does not expire while a MountBinding or a fork needs it, or while changes are
+                  unsaved; the Ready condition explains the delay. Setting this field requires permission to delete the Workspace.
                 format: int32
                 maximum: 2147483647
                 minimum: 1
                 type: integer
               image:
                 description: |-
-                  image is an OCI image. The first mount pins its digest. The reference may change to that digest under another
-                  repository, as when the registry has moved: the next mount then pulls it from there. For that, it may also be set
-                  beside snapshot or fork.
+                  image is the OCI image to start from. The first mount pins its digest. If the image moves, change the reference
+                  to the same digest in the new repository, and the next mount pulls from there. To relocate an inherited image in
+                  this way, image may be set together with snapshot or fork.
                 properties:
                   reference:
                     description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -396,20 +403,21 @@ spec:
                     : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
               pins:
                 description: |-
-                  pins are checkpoints that are kept until they are removed from this list. Together with the checkpoints that forks
-                  start from, they must fit history.budget, and be at most 16. status.pins shows the results.
+                  pins lists checkpoints that are protected from pruning. At most 16 checkpoints can be pinned, including the
+                  checkpoints that forks start from, and together they must fit history.budget. status.pins shows the results.
                 items:
-                  description: Pin asks for a checkpoint to be kept.
+                  description: Pin protects a checkpoint from being pruned.
                   properties:
                     checkpoint:
-                      description: checkpoint is the number of a kept checkpoint.
+                      description: checkpoint is the number of a checkpoint in the
+                        workspace's history.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1
                       type: integer
                     digest:
-                      description: digest makes the pin fail unless the checkpoint
-                        has this digest.
+                      description: digest is optional. It must match the checkpoint's
+                        digest, or the pin is refused.
                       maxLength: 71
                       minLength: 71
                       pattern: ^sha256:[0-9a-f]{64}$
@@ -433,36 +441,37 @@ spec:
               revision:
                 description: |-
                   revision is the branch or tag that git.commit was resolved from. A MountBinding's template with the same revision
-                  continues the workspace.
+                  reuses the workspace.
                 maxLength: 256
                 minLength: 1
                 type: string
               rewind:
                 description: |-
-                  rewind asks for the content of an earlier checkpoint, or promotes a fork. A request that the object is created with
-                  is never carried out.
+                  rewind restores the files of an earlier checkpoint, or promotes a fork. A request that is already set when the
+                  Workspace is created is never carried out.
                 properties:
                   cancel:
-                    description: cancel withdraws the request. It then ends with the
-                      reason RequestCanceled, unless it has ended already.
+                    description: cancel withdraws the request. If the rewind is not
+                      finished yet, it ends with the reason RequestCanceled.
                     type: boolean
                   checkpoint:
-                    description: checkpoint is the number of a kept checkpoint.
+                    description: checkpoint is the number of the checkpoint to restore.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   digest:
-                    description: digest makes the rewind fail unless the checkpoint
-                      has this digest.
+                    description: digest is optional. It must match the checkpoint's
+                      digest, or the rewind fails.
                     maxLength: 71
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
                   fork:
                     description: |-
-                      fork makes the request a promotion: checkpoint and digest then belong to the Workspace with this name. That must be a
-                      fork of this workspace, or have the same status.parent. Its files replace this workspace's, and none are merged.
+                      fork names a Workspace to promote: its files replace this workspace's files, without merging. It must be a fork
+                      of this workspace, or share this workspace's status.parent. If fork is set, checkpoint and digest refer to the
+                      fork's history.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -471,8 +480,9 @@ spec:
                         digits, ''-'' and ''.'''
                       rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   request:
-                    description: request must be higher than status.rewind.request.
-                      The rewind has ended once that is at least as high.
+                    description: |-
+                      request starts a rewind when it is set higher than status.rewind.request. The rewind is finished when
+                      status.rewind.request reaches this number.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -506,16 +516,19 @@ spec:
                 - message: must have at most 200 bytes
                   rule: size(bytes(self)) <= 200
               saveRequest:
-                description: saveRequest asks for a save when it is raised. The save
-                  has ended once status.saveRequest is at least as high.
+                description: |-
+                  saveRequest is a counter. Increase it to request a save. The save is finished when status.saveRequest reaches
+                  this number, and status.saveRequestError then reports any failure.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
               size:
                 description: |-
-                  size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored, besides
-                  history.budget. It has the same default as a mount's copyOnWrite.size, and may grow, also while it is mounted.
+                  size is the space for changes to the base, from 16Mi to 4Ti. Defaults to the smaller of 4Gi and the policy rule's
+                  maxSize, or to the size of the workspace that a snapshot or fork was taken from. The size can be increased, even
+                  while the workspace is mounted. Three times the size, plus history.budget, counts against the policy's
+                  limits.stored.
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
@@ -523,13 +536,13 @@ spec:
                   rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi'))
                     && !quantity(self).isGreaterThan(quantity('4Ti'))
               snapshot:
-                description: snapshot is a MountSnapshot, which may be deleted once
-                  the workspace is ready.
+                description: snapshot is the MountSnapshot to start from. The snapshot
+                  may be deleted once the workspace is ready.
                 properties:
                   name:
                     description: |-
-                      name is the name of a MountSnapshot in this namespace. The copy is mounted once that is ready. The policy must
-                      allow a writable copy of the snapshot's base.
+                      name is the name of a MountSnapshot in this namespace. The copy is mounted once the snapshot is ready. The policy
+                      must allow a writable copy of the snapshot's base.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -539,8 +552,8 @@ spec:
                       rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   secretName:
                     description: |-
-                      secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
-                      that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
+                      secretName names a Secret with credentials for a Git base. The Secret is needed only if the snapshot's stored
+                      copy of the base is missing or damaged. Defaults to the Secret in the snapshot's status.base.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -557,9 +570,9 @@ spec:
                   rule: self.name == oldSelf.name
               takeover:
                 description: |-
-                  takeover is the value of status.writer if that writer's node is lost. The next Pod then continues from the last
-                  save, although the writer has not released the workspace. That is not needed if the writer's Node is deleted, has
-                  the taint node.kubernetes.io/out-of-service, or has lost its disk.
+                  takeover releases a workspace whose node is lost. Set it to the value of status.writer. The next Pod then resumes
+                  from the last save, without the lost node's unsaved changes. The field is not needed if the Node is deleted, is
+                  tainted with node.kubernetes.io/out-of-service, or has lost its disk.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
@@ -570,7 +583,7 @@ spec:
                   rule: '!self.startsWith(''damaged-'')'
               temporary:
                 description: temporary purges the files when the workspace is deleted,
-                  and gives idleTTLSeconds the default of a day.
+                  and makes idleTTLSeconds default to one day.
                 type: boolean
               user:
                 description: user is the user that a service acts for, and the value
@@ -625,7 +638,8 @@ spec:
                 reason: WaitingForController
                 status: Unknown
                 type: Ready
-            description: status shows which Pod has the workspace, and what is stored.
+            description: status shows which Pod mounts the workspace, and what is
+              stored.
             minProperties: 1
             properties:
               abandoned:
@@ -633,23 +647,25 @@ spec:
                   no node has opened the workspace, and none can.'
                 type: boolean
               adopted:
-                description: adopted is true if the data is that of an earlier object.
+                description: adopted is true if the workspace took over the retained
+                  data of an earlier Workspace.
                 type: boolean
               base:
-                description: base is what the changes apply to.
+                description: base is the source that the workspace's changes apply
+                  to.
                 properties:
                   empty:
                     description: empty is the base of a scratch directory.
                     type: object
                   git:
                     description: |-
-                      git is a commit. It has no branch, because the snapshot has the copy's branches. Once a node has mounted it, its url
-                      is the one that has served the commit.
+                      git is the base commit. It names no branch, because branches are saved with the changes. After a node mounts the
+                      base, url is the URL that the commit was fetched from.
                     properties:
                       branch:
                         description: |-
-                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                          origin/BRANCH. Without it, HEAD is detached.
+                          branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                          commit. If branch is omitted, HEAD is detached.
                         maxLength: 250
                         minLength: 1
                         type: string
@@ -675,8 +691,8 @@ spec:
                         type: integer
                       secretName:
                         description: |-
-                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                          owned by the Pod.
+                          secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                          or be owned by the Pod.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -720,8 +736,9 @@ spec:
                         && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                         -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                   image:
-                    description: image is an image. Once a node has mounted it, its
-                      repository is the one that has served the digest.
+                    description: |-
+                      image is the base image. After a node mounts the base, the reference names the repository that the image was
+                      pulled from.
                     properties:
                       reference:
                         description: reference is [registry/]repository[:tag][@sha256:digest].
@@ -740,13 +757,14 @@ spec:
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
                   movedTo:
                     description: movedTo is the reference that the next mount pulls,
-                      if that is not the one in image.
+                      if it differs from image.
                     maxLength: 1024
                     minLength: 1
                     type: string
                   stored:
-                    description: stored is true if the store has the files of git.
-                      A mount then needs neither the Git server nor a Secret.
+                    description: |-
+                      stored is true if the store contains the files of the Git base. A mount then needs neither the Git server nor a
+                      Secret.
                     type: boolean
                   summary:
                     description: summary describes the base for kubectl get.
@@ -763,8 +781,8 @@ spec:
                     == 1
               baseBytes:
                 description: |-
-                  baseBytes is what a Git base counts against limits.stored: its size once it is stored, and until then the room that
-                  is reserved for it.
+                  baseBytes is the space that a Git base counts against limits.stored. It is a reservation until the base is
+                  stored, and the actual size afterwards.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -787,10 +805,11 @@ spec:
                 type: object
               checkpoint:
                 description: checkpoint is the newest checkpoint. `node-mounts checkpoints`
-                  lists all of them.
+                  lists the whole history.
                 properties:
                   addedBytes:
-                    description: addedBytes is what its save has added to the store.
+                    description: addedBytes is the number of bytes that the checkpoint
+                      added to the store.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -802,28 +821,30 @@ spec:
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
                   note:
-                    description: note is the spec.saveNote of the request that has
-                      made it.
+                    description: note is the spec.saveNote of the save request that
+                      created the checkpoint.
                     maxLength: 200
                     minLength: 1
                     pattern: ^[^\x00-\x1f\x7f-\x9f]*$
                     type: string
                   number:
-                    description: number names the checkpoint. Numbers rise, with gaps,
-                      and can recur after a purge or the restore of a backup.
+                    description: |-
+                      number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
+                      purged or a backup is restored.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   promotedFrom:
-                    description: promotedFrom is set if a promotion has made it, and
-                      is the name of the fork whose content it has.
+                    description: promotedFrom is set if promoting a fork created this
+                      checkpoint. It is the name of the fork.
                     maxLength: 1024
                     minLength: 1
                     type: string
                   rewoundTo:
-                    description: rewoundTo is set if a rewind has made it, and is
-                      the number of the checkpoint whose content it has.
+                    description: |-
+                      rewoundTo is set if a rewind created this checkpoint. It is the number of the checkpoint whose files were
+                      restored.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -839,10 +860,10 @@ spec:
                 type: object
               conditions:
                 description: |-
-                  conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
-                  saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; after a
-                  takeover, ChangesLost; Damaged while some stored data cannot be read; and MountFailed from a failed mount until the
-                  next successful one.
+                  conditions describes the workspace's health. Ready is true if the size is allocated and the workspace can be
+                  mounted. Saved is false while saves fail or are overdue, and unknown while a save is pending or the node's agent
+                  is not ready. ChangesLost appears after a takeover or a rollback of the store. Damaged appears while some stored
+                  data cannot be read. MountFailed appears after a failed mount, until a mount succeeds.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -932,13 +953,15 @@ spec:
                   its budget.
                 properties:
                   count:
-                    description: count is how many there have been in all.
+                    description: count is the total number of checkpoints that were
+                      dropped to fit the budget.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   lastDroppedAt:
-                    description: lastDroppedAt is the time of the last such drop.
+                    description: lastDroppedAt is when a checkpoint was last dropped
+                      to fit the budget.
                     format: date-time
                     type: string
                 required:
@@ -947,8 +970,8 @@ spec:
                 type: object
               forks:
                 description: |-
-                  forks are the names of the forks whose parent this workspace is. While there are any, their checkpoints stay, and
-                  its purge and its idle TTL wait.
+                  forks lists the forks whose parent is this workspace. While forks exist, the checkpoints that they start from are
+                  kept, and this workspace neither expires nor is purged.
                 items:
                   description: Text is a short string that only a controller writes.
                   maxLength: 1024
@@ -959,13 +982,13 @@ spec:
                 x-kubernetes-list-type: atomic
               git:
                 description: |-
-                  git has the commit, the branch and the depth of adopted data, if they are not those of spec.git, as when
-                  spec.revision has moved since. Mounts use these.
+                  git is the commit, branch and depth of adopted data. It is set only if they differ from spec.git, for example
+                  because spec.revision has moved. Mounts then use these values.
                 properties:
                   branch:
                     description: |-
-                      branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
-                      origin/BRANCH. Without it, HEAD is detached.
+                      branch is the branch that a writable copy starts on. Both the branch and its upstream, origin/BRANCH, point to
+                      commit. If branch is omitted, HEAD is detached.
                     maxLength: 250
                     minLength: 1
                     type: string
@@ -991,8 +1014,8 @@ spec:
                     type: integer
                   secretName:
                     description: |-
-                      secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
-                      owned by the Pod.
+                      secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
+                      or be owned by the Pod.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -1037,8 +1060,8 @@ spec:
                     -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
               historyBytes:
                 description: |-
-                  historyBytes is what the history counts against limits.stored: the budget that the policy has allowed, or more until
-                  the history has shrunk to a lowered budget.
+                  historyBytes is the space that the history counts against limits.stored. It equals the budget that the policy
+                  allowed. After the budget is lowered, it stays higher until the history shrinks.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -1050,12 +1073,12 @@ spec:
                 minLength: 1
                 type: string
               inodes:
-                description: inodes is how many files, directories and symlinks the
-                  changes had at the last save, and how many they can have.
+                description: inodes reports the number of files, directories and symlinks
+                  in the changes at the last save, and the limit.
                 properties:
                   summary:
-                    description: summary is used as a percentage of total, such as
-                      "42%".
+                    description: summary is the percentage of inodes in use, such
+                      as "42%".
                     maxLength: 1024
                     minLength: 1
                     type: string
@@ -1066,7 +1089,8 @@ spec:
                     minimum: 1
                     type: integer
                   used:
-                    description: used includes a few that the filesystem needs itself.
+                    description: used is the number of inodes in use, including a
+                      few that the filesystem itself needs.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -1084,14 +1108,14 @@ spec:
                 type: integer
               lastUsedAt:
                 description: |-
-                  lastUsedAt is when the workspace was last mounted or unmounted, or got a checkpoint. While podName is set, it is
-                  in use although this time may be old. Reading it through a MountExport or a MountSnapshot does not count.
+                  lastUsedAt is the time of the last mount, unmount or checkpoint. While podName is set, the workspace is in use
+                  even if this time is old. Exports and snapshots do not count as use.
                 format: date-time
                 type: string
               lostRecord:
                 description: |-
-                  lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
-                  of a backup.
+                  lostRecord is set to "record-NUMBER" if that record disappeared from the store and only older records remain, for
+                  example after a backup was restored.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
@@ -1103,15 +1127,15 @@ spec:
                 type: string
               nodeUID:
                 description: |-
-                  nodeUID is the UID of the Node that has the writer's copy. It is unset once that Node was deleted or its agent
-                  lacks the copy, so a replacement with the same name does not end a takeover.
+                  nodeUID is the UID of the Node that holds the workspace's writable copy. It is cleared when the Node is deleted
+                  or its agent no longer finds the copy, so that a new Node with the same name does not cancel a takeover.
                 maxLength: 1024
                 minLength: 1
                 type: string
               objectUID:
                 description: |-
-                  objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
-                  as from a backup, is ignored.
+                  objectUID is the UID of the object for which this status was written. A status with another object's UID, such as
+                  a status restored from a backup, is ignored.
                 maxLength: 64
                 minLength: 1
                 type: string
@@ -1122,8 +1146,8 @@ spec:
                 minLength: 1
                 type: string
               parent:
-                description: parent is set for a fork. Its base and its snapshot are
-                  those of the parent.
+                description: parent is the checkpoint that a fork builds on. A fork
+                  inherits base and snapshot from its parent.
                 properties:
                   checkpoint:
                     description: checkpoint is the number of the checkpoint.
@@ -1132,15 +1156,16 @@ spec:
                     minimum: 1
                     type: integer
                   diskBytes:
-                    description: diskBytes is the most that the checkpoint takes on
-                      a node, and counts against limits.nodeDisk.
+                    description: |-
+                      diskBytes is the maximum disk space that the checkpoint uses on a node. It counts against the policy's
+                      limits.nodeDisk.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   name:
-                    description: name is that of the Workspace which stores the checkpoint.
-                      That may have been deleted since.
+                    description: name is the name of the Workspace that stores the
+                      checkpoint. The Workspace may no longer exist.
                     maxLength: 1024
                     minLength: 1
                     type: string
@@ -1152,22 +1177,23 @@ spec:
                 description: pins lists the checkpoints that a user has pinned, and
                   the entries of spec.pins that are refused.
                 items:
-                  description: PinStatus is the result of a [Pin].
+                  description: PinStatus reports whether a checkpoint was pinned.
                   properties:
                     adopted:
                       description: |-
-                        adopted is true if an earlier Workspace has pinned the checkpoint, and spec.pins has never listed it. To unpin the
-                        checkpoint, add it there, wait until this field is unset, and remove it.
+                        adopted is true if the pin was inherited from an earlier Workspace, and spec.pins has never listed it. To unpin
+                        the checkpoint, add it to spec.pins, wait until this field is unset, and then remove it from spec.pins.
                       type: boolean
                     checkpoint:
-                      description: checkpoint is the number of a kept checkpoint.
+                      description: checkpoint is the number of a checkpoint in the
+                        workspace's history.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1
                       type: integer
                     digest:
-                      description: digest makes the pin fail unless the checkpoint
-                        has this digest.
+                      description: digest is optional. It must match the checkpoint's
+                        digest, or the pin is refused.
                       maxLength: 71
                       minLength: 71
                       pattern: ^sha256:[0-9a-f]{64}$
@@ -1191,31 +1217,31 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               podName:
-                description: podName is the Pod that has the workspace, until its
-                  final save is stored.
+                description: podName is the Pod that mounts the workspace. It stays
+                  set until the Pod's final save is stored.
                 maxLength: 1024
                 minLength: 1
                 type: string
               podUID:
-                description: podUID is the UID of that Pod.
+                description: podUID is the UID of the Pod in podName.
                 maxLength: 1024
                 minLength: 1
                 type: string
               record:
                 description: |-
-                  record is the number of the latest record in the store, once the workspace was opened or saved. After
-                  lostRecord, it stays until the next mount.
+                  record is the number of the workspace's latest metadata record in the store. It is set once the workspace is
+                  opened or saved. If lostRecord is set, record keeps its value until the next mount.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
               recovered:
                 description: |-
-                  recovered lists the changes that writers have stored after a takeover. To get at them, take a MountSnapshot
-                  with spec.workspace.recovered, and mount that.
+                  recovered lists unsaved changes that a lost node stored when it returned after a takeover. To read the changes,
+                  create a MountSnapshot with spec.workspace.recovered, and mount the snapshot.
                 items:
-                  description: RecoveredChanges is the whole workspace as a writer
-                    had it when it noticed a takeover.
+                  description: RecoveredChanges is the complete state of a workspace
+                    on a node at the time that the node noticed a takeover.
                   properties:
                     bytes:
                       description: bytes is the size of the changes in the store.
@@ -1246,11 +1272,12 @@ spec:
                   ended.
                 properties:
                   checkpoint:
-                    description: checkpoint is the one that the rewind has added.
+                    description: checkpoint is the new checkpoint that the rewind
+                      added.
                     properties:
                       addedBytes:
-                        description: addedBytes is what its save has added to the
-                          store.
+                        description: addedBytes is the number of bytes that the checkpoint
+                          added to the store.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
@@ -1262,28 +1289,30 @@ spec:
                         pattern: ^sha256:[0-9a-f]{64}$
                         type: string
                       note:
-                        description: note is the spec.saveNote of the request that
-                          has made it.
+                        description: note is the spec.saveNote of the save request
+                          that created the checkpoint.
                         maxLength: 200
                         minLength: 1
                         pattern: ^[^\x00-\x1f\x7f-\x9f]*$
                         type: string
                       number:
-                        description: number names the checkpoint. Numbers rise, with
-                          gaps, and can recur after a purge or the restore of a backup.
+                        description: |-
+                          number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
+                          purged or a backup is restored.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
                         type: integer
                       promotedFrom:
-                        description: promotedFrom is set if a promotion has made it,
-                          and is the name of the fork whose content it has.
+                        description: promotedFrom is set if promoting a fork created
+                          this checkpoint. It is the name of the fork.
                         maxLength: 1024
                         minLength: 1
                         type: string
                       rewoundTo:
-                        description: rewoundTo is set if a rewind has made it, and
-                          is the number of the checkpoint whose content it has.
+                        description: |-
+                          rewoundTo is set if a rewind created this checkpoint. It is the number of the checkpoint whose files were
+                          restored.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
@@ -1303,12 +1332,12 @@ spec:
                     minLength: 1
                     type: string
                   previous:
-                    description: previous is the state before the rewind. A rewind
-                      to it undoes this one.
+                    description: previous is the checkpoint of the state before the
+                      rewind. To undo the rewind, rewind to this checkpoint.
                     properties:
                       addedBytes:
-                        description: addedBytes is what its save has added to the
-                          store.
+                        description: addedBytes is the number of bytes that the checkpoint
+                          added to the store.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
@@ -1320,28 +1349,30 @@ spec:
                         pattern: ^sha256:[0-9a-f]{64}$
                         type: string
                       note:
-                        description: note is the spec.saveNote of the request that
-                          has made it.
+                        description: note is the spec.saveNote of the save request
+                          that created the checkpoint.
                         maxLength: 200
                         minLength: 1
                         pattern: ^[^\x00-\x1f\x7f-\x9f]*$
                         type: string
                       number:
-                        description: number names the checkpoint. Numbers rise, with
-                          gaps, and can recur after a purge or the restore of a backup.
+                        description: |-
+                          number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
+                          purged or a backup is restored.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
                         type: integer
                       promotedFrom:
-                        description: promotedFrom is set if a promotion has made it,
-                          and is the name of the fork whose content it has.
+                        description: promotedFrom is set if promoting a fork created
+                          this checkpoint. It is the name of the fork.
                         maxLength: 1024
                         minLength: 1
                         type: string
                       rewoundTo:
-                        description: rewoundTo is set if a rewind has made it, and
-                          is the number of the checkpoint whose content it has.
+                        description: |-
+                          rewoundTo is set if a rewind created this checkpoint. It is the number of the checkpoint whose files were
+                          restored.
                         format: int64
                         maximum: 9007199254740991
                         minimum: 1
@@ -1372,18 +1403,21 @@ spec:
                 - request
                 type: object
               saveRequest:
-                description: saveRequest is the last spec.saveRequest that has ended.
+                description: saveRequest is the last spec.saveRequest that finished,
+                  successfully or not.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
               saveRequestCheckpoint:
                 description: |-
-                  saveRequestCheckpoint is the checkpoint that has the state at saveRequest. It is unset if that save has failed, or
-                  if the workspace has no checkpoint and needs a mount for its first one, because the store lacks its base.
+                  saveRequestCheckpoint is the checkpoint that contains the files as of saveRequest. It is unset if the save
+                  failed. It is also unset if no checkpoint exists yet and the base is not stored; such a workspace must be mounted
+                  first.
                 properties:
                   addedBytes:
-                    description: addedBytes is what its save has added to the store.
+                    description: addedBytes is the number of bytes that the checkpoint
+                      added to the store.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -1395,28 +1429,30 @@ spec:
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
                   note:
-                    description: note is the spec.saveNote of the request that has
-                      made it.
+                    description: note is the spec.saveNote of the save request that
+                      created the checkpoint.
                     maxLength: 200
                     minLength: 1
                     pattern: ^[^\x00-\x1f\x7f-\x9f]*$
                     type: string
                   number:
-                    description: number names the checkpoint. Numbers rise, with gaps,
-                      and can recur after a purge or the restore of a backup.
+                    description: |-
+                      number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
+                      purged or a backup is restored.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   promotedFrom:
-                    description: promotedFrom is set if a promotion has made it, and
-                      is the name of the fork whose content it has.
+                    description: promotedFrom is set if promoting a fork created this
+                      checkpoint. It is the name of the fork.
                     maxLength: 1024
                     minLength: 1
                     type: string
                   rewoundTo:
-                    description: rewoundTo is set if a rewind has made it, and is
-                      the number of the checkpoint whose content it has.
+                    description: |-
+                      rewoundTo is set if a rewind created this checkpoint. It is the number of the checkpoint whose files were
+                      restored.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -1443,7 +1479,7 @@ spec:
                 type: string
               size:
                 description: size is the size that the policy has allowed. Adopted
-                  data keeps its size although spec.size is smaller.
+                  data keeps its size even if spec.size is smaller.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -1458,8 +1494,9 @@ spec:
                     minimum: 1
                     type: integer
                   diskBytes:
-                    description: diskBytes is the most that they take on a node, and
-                      counts against limits.nodeDisk.
+                    description: |-
+                      diskBytes is the maximum disk space that the snapshot's changes use on a node. It counts against the policy's
+                      limits.nodeDisk.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -1482,15 +1519,15 @@ spec:
                 properties:
                   generation:
                     description: |-
-                      generation is the chart value store.generation, which an administrator raises after replacing the store. It changes
-                      here once the workspace continues in the new store.
+                      generation is the chart value store.generation, which an administrator raises after replacing the store. This
+                      field is updated once the workspace continues in the new store.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   name:
-                    description: name is the location of its bucket, or the name of
-                      its PersistentVolumeClaim.
+                    description: name is the location of the store's bucket, or the
+                      name of its PersistentVolumeClaim.
                     maxLength: 1024
                     minLength: 1
                     type: string
@@ -1503,8 +1540,9 @@ spec:
                 pattern: ^[a-z0-9-]+$
                 type: string
               takeover:
-                description: takeover is the writer whose unsaved changes the next
-                  Pod may lose, or the damage whose files it may leave out.
+                description: |-
+                  takeover identifies the loss that the next mount may accept: either a writer whose unsaved changes are left
+                  behind, or damage whose files are left out.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
@@ -1523,14 +1561,15 @@ spec:
                 minimum: 1
                 type: integer
               used:
-                description: used is how much of size the changes took at the last
+                description: used is the space that the changes occupied at the last
                   save.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
               writer:
-                description: writer is the ID of the workspace's copy on that node.
-                  Set spec.takeover to it if the node is lost.
+                description: |-
+                  writer is the ID of the workspace's writable copy on the node in nodeName. Set spec.takeover to it if the node is
+                  lost.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
