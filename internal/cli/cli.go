@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cli/storecmd"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -55,10 +56,13 @@ func Run(ctx context.Context, inv Invocation) int {
 	root := newRoot(name, inv.Version, inv.OpenBucket)
 	root.SetArgs(args)
 	root.SetIn(inv.In)
-	out := &errorTrackingWriter{to: inv.Out}
+	ctx, stopProgress := progress.Start(ctx, inv.Out, inv.Err)
+	line := progress.From(ctx)
+	out := &errorTrackingWriter{to: line.Out}
 	root.SetOut(out)
-	root.SetErr(inv.Err)
+	root.SetErr(line.Err)
 	cmd, err := root.ExecuteContextC(ctx)
+	stopProgress()
 	if err == nil && out.err != nil {
 		err = fmt.Errorf("write the result: %w", out.err)
 	}
@@ -88,9 +92,8 @@ func newRoot(name, version string, openBucket storecmd.BucketOpener) *cobra.Comm
 	root := &cobra.Command{
 		Use:   programName,
 		Short: "Mount directories into running Kubernetes Pods",
-		Long: `node-mounts mounts directories into running Pods and unmounts them again. It writes
-MountBindings, which the controller turns into a grant annotation on the Pod. The agent on
-the Pod's node mounts what the grant requests and reports the status in a second annotation.`,
+		Long: `node-mounts mounts directories into running Pods and unmounts them again. It also manages
+workspaces: directories that are saved, so that they outlive their Pod.`,
 		Annotations:   map[string]string{cobra.CommandDisplayNameAnnotation: name},
 		Version:       version,
 		SilenceUsage:  true,
@@ -110,15 +113,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 	}
 	root.SetVersionTemplate(fmt.Sprintf("%s %s (%s, %s/%s)\n", programName, version, runtime.Version(), runtime.GOOS, runtime.GOARCH))
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
-	root.AddCommand(
-		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(),
-		newCheckpoints(), newLs(), newCat(),
-		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
-		newRewind(), newPin(), newUnpin(), newFork(), newPromote(), newDropHistory(),
-		newWorkspaces(), newDeleteUser(),
-		newExplain(), newVerify(), storecmd.Command(openBucket),
-		newSecretCommand(), newShare(), newRelayCommand(),
-	)
+	addCommands(root, openBucket)
 	// Complete file names only for flags that opt in with completeFilename.
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultHelpCmd()
@@ -140,6 +135,24 @@ the Pod's node mounts what the grant requests and reports the status in a second
 		cmd.Example = strings.ReplaceAll(cmd.Example, programName+" ", name+" ")
 	}
 	return root
+}
+
+// addCommands adds the subcommands, grouped by task as the help and the reference list them.
+func addCommands(root *cobra.Command, openBucket storecmd.BucketOpener) {
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+		}
+		root.AddCommand(commands...)
+	}
+	group("Mount and unmount", newGrant(), newRevoke(), newSecretCommand(), newShare(), newStatus(), newWait())
+	group("Save, rewind and fork workspaces",
+		newCheckpoints(), newFork(), newPin(), newPromote(), newRewind(), newSave(), newSnapshot(), newUnpin(), newWorkspaces())
+	group("Read saved files", newCat(), newDiff(), newExport(), newLs())
+	group("Delete data", newDelete(), newDeleteUser(), newDiscard(), newDropHistory(), newReset(), newRetainedCommand())
+	group("Troubleshoot", newCanI(), newExplain(), newVerify())
+	group("Back up and administer", newRelayCommand(), storecmd.Command(openBucket))
 }
 
 // allCommands returns cmd and all its descendants.

@@ -220,6 +220,13 @@ func TestEveryCommandAndFlagHasHelp(t *testing.T) {
 	}
 }
 
+func TestTheHelpListsEveryCommandUnderATask(t *testing.T) {
+	help := run(t, "--help").out
+	if !regexp.MustCompile(`\nAdditional Commands:\n  completion .*\n  help .*\n\n`).MatchString(help) {
+		t.Errorf("only completion and help may lack a group:\n%s", help)
+	}
+}
+
 func TestCommandsQuotedInTheDocsExist(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*/*.md")
 	must(t, err)

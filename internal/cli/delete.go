@@ -70,6 +70,7 @@ func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name
 	if err := op.checkOwner(name, w.Spec.Access); err != nil {
 		return err
 	}
+	op.progress.Show("deleting the workspace " + objectname.Plain(name))
 	remove := workspaces.Delete
 	if o.retain {
 		remove = workspaces.DeleteAndRetain
@@ -102,6 +103,7 @@ func (o *deleteOptions) deleteSnapshot(ctx context.Context, op *operation, name 
 	if err := op.checkOwner(name, snapshot.Spec.Access); err != nil {
 		return err
 	}
+	op.progress.Show("deleting the snapshot " + objectname.Plain(name))
 	remove := snapshots.Delete
 	if o.retain {
 		remove = snapshots.DeleteAndRetain

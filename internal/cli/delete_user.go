@@ -105,6 +105,7 @@ func (o *deleteUserOptions) run(ctx context.Context, op *operation) error {
 		}
 	}
 	if !o.dryRun {
+		op.progress.Show("deleting " + cmdline.Plural(len(result.Objects), "object", "objects"))
 		if err := o.delete(ctx, op, users, secrets); err != nil {
 			return err
 		}

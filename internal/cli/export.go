@@ -29,7 +29,7 @@ the mount, and no symlink in it is followed. On a terminal, control characters a
 			path := args[o.sourceArgs()]
 			return o.read(cmd, args, func(ctx context.Context, op *operation, e client.Export) error {
 				file := download(func(w io.Writer) error { return e.File(ctx, w, path) })
-				return file.print(op.out)
+				return file.print(op)
 			})
 		},
 	}
@@ -102,7 +102,7 @@ func (o *diffOptions) printPatch(ctx context.Context, op *operation, e client.Ex
 		ignored, err = e.Patch(ctx, w)
 		return err
 	})
-	if err := patch.print(op.out); err != nil {
+	if err := patch.print(op); err != nil {
 		return err
 	}
 	op.printIgnored(ignored)
@@ -164,7 +164,7 @@ func (o *exportOptions) export(ctx context.Context, op *operation, e client.Expo
 		return e.Tar(ctx, w, o.all)
 	})
 	if o.file == "-" {
-		return content.print(op.out)
+		return content.print(op)
 	}
-	return content.save(o.file)
+	return content.save(op, o.file)
 }

@@ -75,7 +75,6 @@ func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alph
 	if err != nil {
 		return err
 	}
-	c.progress.clear()
 	options := client.ForkOptions{Name: o.name, Target: target, Owner: o.owner, Size: o.size.value, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
 	if o.noExec {
 		options.AllowExec = new(false)

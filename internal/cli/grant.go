@@ -218,9 +218,7 @@ func (b *binder) snapshotOf(ctx context.Context, m, old v1alpha1.Mount) (*v1alph
 	if old.Snapshot != nil && old.Snapshot.Name == name {
 		return nil, nil
 	}
-	progress := newProgressBar(b.errOut, "snapshot", name)
-	snapshot, err := b.snapshots().Stored(ctx, b.ref.Namespace, name, progress.showBytes)
-	progress.clear()
+	snapshot, err := b.snapshots().Stored(ctx, b.ref.Namespace, name, b.saveProgress("snapshot", name))
 	failure, failed := errors.AsType[*client.MountError](err)
 	isDeleted := failed && failure.Reason == v1alpha1.ReasonSnapshotNotFound
 	hasUnmountedCopy := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotID != "" })

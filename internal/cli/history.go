@@ -30,7 +30,6 @@ type workspaceChange struct {
 	name     string
 	caller   *v1alpha1.Author
 	requests *client.Workspaces // which shows its progress
-	progress *progressBar
 }
 
 // addWorkspaceChangeFlags adds the flags of a command that calls changeWorkspace.
@@ -61,14 +60,15 @@ func (o *operation) change(ctx context.Context, name string, do func(context.Con
 	if err != nil {
 		return err
 	}
-	c := workspaceChange{operation: o, name: name, caller: caller, requests: o.workspaces(), progress: newProgressBar(o.errOut, "workspace", name)}
+	c := workspaceChange{operation: o, name: name, caller: caller, requests: o.workspaces()}
+	o.progress.Show("waiting for the workspace " + client.PlainName(name))
+	showSaved := o.saveProgress("workspace", name)
 	c.requests.Progress = func(w *v1alpha1.Workspace) {
 		if w.Status.TotalBytes > 0 {
-			c.progress.showBytes(w.Status.WrittenBytes, w.Status.TotalBytes)
+			showSaved(w.Status.WrittenBytes, w.Status.TotalBytes)
 		}
 	}
 	err = do(ctx, c)
-	c.progress.clear()
 	if err == nil {
 		o.warnOfLoss(ctx, name)
 	}
@@ -82,7 +82,6 @@ func (c workspaceChange) print(document any, text string) error {
 
 // printFor prints a result about the named workspace: the document with -o json or yaml, and otherwise the text.
 func (c workspaceChange) printFor(name string, document any, text string) error {
-	c.progress.clear()
 	if c.format.IsStructured() {
 		return printer.WriteDocument(c.out, c.format, document)
 	}
@@ -143,7 +142,6 @@ if checkpoints were dropped within the last day because the history exceeded its
 				if err != nil {
 					return err
 				}
-				c.progress.clear()
 				c.warnOfDrops(ctx, c.name, recentDrop)
 				if saved.Number == 0 {
 					return c.print(saved, "has no checkpoint yet, and nothing to save: its first one needs a mount, because the store lacks its base")

@@ -132,6 +132,7 @@ func (s *session) progressLines(ctx context.Context, p *corev1.Pod) []string {
 
 // printProgress prints each new line of progressLines until stop is called.
 func (o *operation) printProgress(ctx context.Context) (stop func()) {
+	o.progress.Show("waiting for the mounts of the Pod " + o.ref.Name)
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
@@ -48,6 +49,7 @@ type operation struct {
 	*session
 	*operationFlags
 	out, errOut io.Writer
+	progress    *progress.Line
 	pod         *corev1.Pod // as it was when the command started
 	ref         client.PodRef
 }
@@ -64,6 +66,8 @@ func (f *operationFlags) operate(parent context.Context, cmd *cobra.Command, arg
 	ctx, cancel := context.WithTimeout(parent, f.timeout)
 	defer cancel()
 	o := &operation{session: s, operationFlags: f, out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), pod: &corev1.Pod{}, ref: ref}
+	o.progress = progress.From(ctx)
+	defer o.progress.Hide()
 	if err := o.resolveUser(ctx); err != nil {
 		return o.explainTimeout(ctx, err)
 	}
@@ -73,6 +77,7 @@ func (f *operationFlags) operate(parent context.Context, cmd *cobra.Command, arg
 			return o.explainTimeout(ctx, err)
 		}
 		o.ref.UID = o.pod.UID
+		o.progress.Show("waiting for the Pod " + ref.Name)
 	}
 	return o.explainTimeout(ctx, do(ctx, o))
 }

@@ -1,74 +1,38 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
-	"io"
-	"os"
-	"strings"
 	"time"
 
-	"golang.org/x/term"
-
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
-// progressBar shows the progress of work on one object: as a bar on a terminal, otherwise as a line
-// every ten seconds.
-type progressBar struct {
-	to         io.Writer
-	kind, name string // of the object
-	width      int    // of the bar's line, or 0 without a terminal
-	interval   time.Duration
-	shown      time.Time
-}
+// logInterval is the time between two reports of a save's progress without a terminal.
+const logInterval = 10 * time.Second
 
-func newProgressBar(to io.Writer, kind, name string) *progressBar {
-	p := &progressBar{to: to, kind: kind, name: cmdline.Sanitize(objectname.Plain(name)), width: terminalWidth(to), interval: 10 * time.Second}
-	if p.width > 0 {
-		p.interval = 100 * time.Millisecond
-	}
-	return p
-}
-
-// show skips an update that comes too soon after the previous one, unless it is the last.
-func (p *progressBar) show(done, total int64, counts string, last bool) {
-	if !last && time.Since(p.shown) < p.interval {
-		return
-	}
-	p.shown = time.Now()
-	if p.width == 0 {
-		fmt.Fprintf(p.to, "%s %s: %s\n", p.kind, p.name, counts)
-		return
-	}
-	const cells = 24
-	filled := strings.Repeat("=", int(min(max(cells*done/max(1, total), 0), cells))) // total may be an estimate
-	fmt.Fprintf(p.to, "\r%-[1]*.[1]*[2]s", p.width, fmt.Sprintf("%s [%-*s] %s", p.name, cells, filled, counts))
-}
-
-// showBytes shows the progress of a snapshot.
-func (p *progressBar) showBytes(written, total int64) {
-	counts := "starting"
-	if total > 0 {
-		counts = cmdline.FormatBytes(written) + " of " + cmdline.FormatBytes(total) + " written"
-	}
-	p.show(written, total, counts, false)
-}
-
-// clear erases the bar.
-func (p *progressBar) clear() {
-	if p.width > 0 {
-		fmt.Fprintf(p.to, "\r%*s\r", p.width, "")
+// saveProgress returns a function that reports how much of a workspace or a snapshot is stored.
+func (o *operation) saveProgress(kind, name string) func(written, total int64) {
+	object := kind + " " + cmdline.Sanitize(objectname.Plain(name))
+	var logged time.Time
+	return func(written, total int64) {
+		text := object + ": starting"
+		if total > 0 {
+			text = fmt.Sprintf("%s: %s of %s written", object, cmdline.FormatBytes(written), cmdline.FormatBytes(total))
+		}
+		o.progress.Show(text)
+		if progress.TerminalWidth(o.errOut) == 0 && time.Since(logged) >= logInterval {
+			logged = time.Now()
+			fmt.Fprintln(o.errOut, text)
+		}
 	}
 }
 
-// terminalWidth returns the columns that a line may fill without wrapping, or 0 unless w is a terminal.
-func terminalWidth(w io.Writer) int {
-	file, ok := w.(*os.File)
-	if !ok || !term.IsTerminal(int(file.Fd())) {
-		return 0
-	}
-	columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
-	return cmp.Or(columns, 80) - 1
+// byteCounter adds the size of each write to the progress line.
+type byteCounter struct{ line *progress.Line }
+
+func (c byteCounter) Write(p []byte) (int, error) {
+	c.line.AddBytes(len(p))
+	return len(p), nil
 }

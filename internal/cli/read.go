@@ -161,6 +161,7 @@ func (o *readOptions) transfer(ctx context.Context, op *operation, action readAc
 	if err != nil {
 		return fmt.Errorf("create the client for the download: %w", err)
 	}
+	op.progress.Show("reading from the store")
 	return action(ctx, op, client.Export{
 		API: core.RESTClient(), Namespace: op.namespace, Spec: o.spec,
 		Checkpoint: o.checkpoint.selected, Since: o.since.selected,

@@ -24,22 +24,22 @@ func stdoutIsTerminal() bool { return term.IsTerminal(int(os.Stdout.Fd())) }
 
 // print outputs the content once it is complete, because tar and git can take a part of it for the whole. A terminal
 // gets it escaped.
-func (d download) print(out io.Writer) error {
+func (d download) print(op *operation) error {
 	spool, err := os.CreateTemp("", ".node-mounts-export-*")
 	if err != nil {
 		return fmt.Errorf("create a temporary file: %w", err)
 	}
 	defer func() { _ = os.Remove(spool.Name()) }()
 	defer spool.Close()
-	if err := d(spool); err != nil {
+	if err := d(io.MultiWriter(spool, byteCounter{op.progress})); err != nil {
 		return err
 	}
 	_ = os.Remove(spool.Name()) // SIGPIPE would skip the deferred call
 	content := io.NewSectionReader(spool, 0, math.MaxInt64)
 	if stdoutIsTerminal() {
-		err = copyEscaped(out, content)
+		err = copyEscaped(op.out, content)
 	} else {
-		_, err = io.Copy(out, content)
+		_, err = io.Copy(op.out, content)
 	}
 	if err != nil {
 		return fmt.Errorf("write the result: %w", err)
@@ -48,7 +48,7 @@ func (d download) print(out io.Writer) error {
 }
 
 // save replaces a file once the content is complete and durable.
-func (d download) save(name string) error {
+func (d download) save(op *operation, name string) error {
 	info, err := os.Lstat(name)
 	if err == nil && !info.Mode().IsRegular() {
 		return cmdline.Usage(fmt.Errorf("--output %s is not a regular file", name), "redirect standard output instead")
@@ -59,7 +59,7 @@ func (d download) save(name string) error {
 	}
 	defer func() { _ = os.Remove(spool.Name()) }()
 	defer spool.Close()
-	if err := d(spool); err != nil {
+	if err := d(io.MultiWriter(spool, byteCounter{op.progress})); err != nil {
 		return err
 	}
 	if err := spool.Sync(); err != nil {

@@ -109,6 +109,7 @@ It is refused while the workspace has forks.`,
 				if err != nil {
 					return err
 				}
+				o.progress.Show("purging " + describeRetained(r))
 				if err := o.retained().Purge(ctx, r); err != nil {
 					return err
 				}
@@ -190,6 +191,7 @@ func (o *operation) allowAdoption(ctx context.Context, name, from string, stoppe
 		}
 	}
 	for i := range earlier {
+		o.progress.Show("waiting for " + describeRetained(&earlier[i]))
 		if err := o.retained().WaitGone(ctx, &earlier[i]); err != nil {
 			return err
 		}

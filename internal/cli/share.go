@@ -25,6 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -274,7 +275,7 @@ func (s *shareOptions) allow(cmd *cobra.Command, folder *share.Folder) error {
 		}
 	}
 	in, isTerminal := terminalInput(cmd)
-	if !isTerminal || terminalWidth(cmd.ErrOrStderr()) == 0 {
+	if !isTerminal || progress.TerminalWidth(cmd.ErrOrStderr()) == 0 {
 		return nil
 	}
 	const sigttin = syscall.Signal(21) // has no name on Windows
@@ -333,14 +334,14 @@ func (s *shareOptions) printActivity(ctx context.Context, to io.Writer, folder *
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			if terminalWidth(to) > 0 {
+			if progress.TerminalWidth(to) > 0 {
 				fmt.Fprintln(to)
 			}
 			return
 		}
 		s.promptMu.Lock()
 		now := folder.Activity()
-		width := terminalWidth(to)
+		width := progress.TerminalWidth(to)
 		switch {
 		case width > 0:
 			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", width, cmdline.Sanitize(activityLine(before, now)))
@@ -356,7 +357,7 @@ func (s *shareOptions) printActivity(ctx context.Context, to io.Writer, folder *
 // continues below.
 func printAboveActivity(to io.Writer, line string) {
 	line = cmdline.Sanitize(line)
-	if width := terminalWidth(to); width > 0 {
+	if width := progress.TerminalWidth(to); width > 0 {
 		line = fmt.Sprintf("\r%-*s", width, line)
 	}
 	fmt.Fprintln(to, line)

@@ -126,9 +126,7 @@ func (o *snapshotOptions) take(ctx context.Context, op *operation, name string) 
 	if err != nil || !o.wait {
 		return created, op.explainSnapshotError(name, err)
 	}
-	progress := newProgressBar(op.errOut, "snapshot", created.Name)
-	defer progress.clear()
-	stored, err := op.snapshots().Wait(ctx, created, progress.showBytes)
+	stored, err := op.snapshots().Wait(ctx, created, op.saveProgress("snapshot", created.Name))
 	return stored, op.explainSnapshotError(created.Name, err)
 }
 

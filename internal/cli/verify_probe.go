@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -63,6 +64,7 @@ func (p *probeOptions) run(ctx context.Context, errOut io.Writer, c *agentclient
 		fmt.Fprintln(errOut, cmdline.Sanitize(fmt.Sprintf("%s: %s: %s (%s)", r.Node, r.Check, r.Status, r.Detail)))
 	}
 	fmt.Fprintf(errOut, "Probing %s in namespace %s.\n", strings.Join(nodes, ", "), probe.Namespace)
+	progress.From(ctx).Show("probing " + cmdline.Plural(len(nodes), "node", "nodes"))
 	results := probe.Run(ctx, nodes)
 	return results, ctx.Err()
 }

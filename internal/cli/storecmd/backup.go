@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 )
@@ -77,6 +78,7 @@ func (b *backupRun) rotate(ctx context.Context, from, backups location) error {
 		return err
 	}
 	for _, day := range expired {
+		progress.From(ctx).Show("deleting the backup of " + day)
 		if err := days.Delete(ctx, day); err != nil {
 			return fmt.Errorf("delete the backup of %s: %w", day, err)
 		}

@@ -50,7 +50,7 @@ func checkStore(ctx context.Context, out io.Writer, from location, s selection) 
 	}
 	check := func(ctx context.Context, d backup.Directory) (findings, error) { return checkDirectory(ctx, store, d) }
 	failed := directoryErrors{out: out}
-	for _, checked := range backup.Each(ctx, selected, check) {
+	for _, checked := range eachWithProgress(ctx, "checking", selected, check) {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

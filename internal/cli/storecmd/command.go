@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
@@ -51,6 +52,7 @@ func withStore(open BucketOpener, run func(cmd *cobra.Command, from location, ar
 			return err
 		}
 		defer from.close()
+		progress.From(cmd.Context()).Show("listing the store")
 		return run(cmd, from, args[1:])
 	}
 }

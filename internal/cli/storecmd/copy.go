@@ -151,7 +151,7 @@ func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) (isC
 	}
 	failed := directoryErrors{out: c.out}
 	isComplete = true
-	for _, copied := range backup.Each(ctx, selected, copyOne) {
+	for _, copied := range eachWithProgress(ctx, "copying", selected, copyOne) {
 		if ctx.Err() != nil {
 			return false, context.Cause(ctx)
 		}
@@ -175,7 +175,7 @@ func (c *copyRun) repairAll(ctx context.Context, selected []backup.Directory) er
 		return transferred{Result: result, name: nameIn(ctx, c.target, d)}, err
 	}
 	failed := directoryErrors{out: c.out}
-	for _, repaired := range backup.Each(ctx, selected, repairOne) {
+	for _, repaired := range eachWithProgress(ctx, "repairing", selected, repairOne) {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
@@ -111,6 +112,7 @@ func (s selection) requireOne(ctx context.Context, store storage.Storage) (backu
 }
 
 func (x *extractRun) extract(ctx context.Context, store storage.Storage, d backup.Directory, output string) error {
+	progress.From(ctx).Show("extracting")
 	opened, err := backup.Open(ctx, store, d, x.checkpoint)
 	if err != nil {
 		return err

@@ -99,7 +99,7 @@ func (o *listOptions) run(ctx context.Context, out, errOut io.Writer, from locat
 		return readStoredDirectory(ctx, store, d)
 	}
 	all := []storedDirectory{}
-	for d, item := range backup.Each(ctx, selected, read) {
+	for d, item := range eachWithProgress(ctx, "listing", selected, read) {
 		if errors.Is(item.Err, fs.ErrNotExist) {
 			continue
 		}

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
@@ -106,7 +107,7 @@ func (l location) read(ctx context.Context) (storage.Storage, error) {
 	if err := l.checkExists(ctx); err != nil {
 		return nil, err
 	}
-	return backup.ReadOnly(l.storage()), nil
+	return backup.ReadOnly(meteredStorage{Storage: l.storage(), line: progress.From(ctx)}), nil
 }
 
 func (l location) checkExists(ctx context.Context) error {

@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
@@ -53,6 +54,7 @@ type Cluster struct {
 func Gather(ctx context.Context, c Cluster) Facts {
 	f := Facts{Settings: c.Settings, Automount: map[Account]Fetched[*bool]{}, Allowed: map[Permission]Fetched[bool]{}}
 	f.SearchedNamespaces, _ = agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.AdmissionPolicies gets the same error
+	progress.From(ctx).Show("checking the installation")
 	f.DaemonSets = fetched(agentclient.DaemonSets(ctx, c.API, f.SearchedNamespaces))
 	f.Configs = fetched(agentclient.Configs(f.DaemonSets.Value))
 	agents, err := c.Agents.List(ctx)
