@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,9 +17,15 @@ func cliPage(root *cobra.Command) string {
 	fmt.Fprintf(&b, generated, "internal/cli")
 	b.WriteString(root.Short + ". The same binary works as the\nkubectl plugin " + code("kubectl node-mounts") + " " +
 		"([setup](../operations/install.md#as-a-kubectl-plugin)).\nFailures print an `error:` line and, where possible, a `hint:` line with what to do.\n\n")
-	table(&b, "Command", "Description")
-	for _, cmd := range visibleCommands(root) {
-		row(&b, fmt.Sprintf("[%s](#%s)", code(cmd.Name()), cmd.Name()), cmd.Short)
+	b.WriteString("On a terminal, a command that takes more than a second shows its progress on standard error.\n\n")
+	groups := commandGroups(root)
+	table(&b, "Task", "Commands")
+	for _, group := range groups {
+		var links []string
+		for _, cmd := range group.commands {
+			links = append(links, headingLink(code(cmd.Name()), cmd.Name()))
+		}
+		row(&b, group.title, strings.Join(links, ", "))
 	}
 	b.WriteString("\n")
 	table(&b, "Exit status", "Meaning")
@@ -27,15 +34,42 @@ func cliPage(root *cobra.Command) string {
 	row(&b, fmt.Sprint(cmdline.ExitUsage), "invalid command line")
 	row(&b, fmt.Sprint(cmdline.ExitCheckFailed), "a check failed")
 	row(&b, fmt.Sprint(cmdline.ExitTimeout), "timed out waiting for a final status")
-	for _, cmd := range visibleCommands(root) {
-		section(&b, cmd)
+	for _, group := range groups {
+		group.write(&b)
+	}
+	return b.String()
+}
+
+// commandGroup contains the commands for one task.
+type commandGroup struct {
+	title    string
+	commands []*cobra.Command
+}
+
+// commandGroups returns the groups in the order of the help. The last one contains the commands without a group.
+func commandGroups(root *cobra.Command) []commandGroup {
+	var groups []commandGroup
+	for _, group := range slices.Concat(root.Groups(), []*cobra.Group{{Title: "Additional commands"}}) {
+		commands := slices.DeleteFunc(visibleCommands(root), func(cmd *cobra.Command) bool { return cmd.GroupID != group.ID })
+		groups = append(groups, commandGroup{strings.TrimSuffix(group.Title, ":"), commands})
+	}
+	return groups
+}
+
+func (g commandGroup) write(b *strings.Builder) {
+	fmt.Fprintf(b, "\n## %s\n\n", g.title)
+	table(b, "Command", "Description")
+	for _, cmd := range g.commands {
+		row(b, headingLink(code(cmd.Name()), cmd.Name()), cmd.Short)
+	}
+	for _, cmd := range g.commands {
+		section(b, cmd)
 		if cmd.Name() != "completion" { // cobra's, with a long text for each shell
 			for _, sub := range visibleCommands(cmd) {
-				section(&b, sub)
+				section(b, sub)
 			}
 		}
 	}
-	return b.String()
 }
 
 // visibleCommands returns root's subcommands, except hidden ones and help.
@@ -51,7 +85,7 @@ func visibleCommands(root *cobra.Command) []*cobra.Command {
 
 func section(b *strings.Builder, cmd *cobra.Command) {
 	title := strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
-	fmt.Fprintf(b, "\n## %s\n\n```\n%s\n```\n\n", title, cmd.UseLine())
+	fmt.Fprintf(b, "\n### %s\n\n```\n%s\n```\n\n", title, cmd.UseLine())
 	description := cmd.Long
 	if description == "" {
 		description = cmd.Short + "."
@@ -92,15 +126,18 @@ func flagTable(b *strings.Builder, flags *pflag.FlagSet) {
 	})
 }
 
-// programPage returns the reference page of a binary without subcommands.
-func programPage(title, source string, cmd *cobra.Command) string {
+// flagsPage returns the reference page of the programs other than the CLI.
+func flagsPage(programs ...*cobra.Command) string {
 	var b strings.Builder
-	b.WriteString("# " + title + "\n\n")
-	fmt.Fprintf(&b, generated, source)
-	b.WriteString(strings.TrimSpace(cmd.Long) + "\n")
-	flagTable(&b, cmd.NonInheritedFlags())
-	for _, sub := range visibleCommands(cmd) {
-		section(&b, sub)
+	b.WriteString("# Flags of the components\n\n")
+	fmt.Fprintf(&b, generated, "each program's command")
+	b.WriteString("These programs run in the cluster or in a sandbox. For `node-mounts` itself, see [Command line](cli.md).\n")
+	for _, cmd := range programs {
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n", cmd.Name(), strings.TrimSpace(cmd.Long))
+		flagTable(&b, cmd.NonInheritedFlags())
+		for _, sub := range visibleCommands(cmd) {
+			section(&b, sub)
+		}
 	}
 	return b.String()
 }

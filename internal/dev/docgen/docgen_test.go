@@ -16,10 +16,10 @@ import (
 
 func TestWrittenPagesPassTheCheck(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "reference")
-	if err := write(dir, pages()); err != nil {
+	if err := write(dir, pages(nil)); err != nil {
 		t.Fatal(err)
 	}
-	if err := verify(dir, pages()); err != nil {
+	if err := verify(dir, pages(nil)); err != nil {
 		t.Errorf("pages just written are called stale: %v", err)
 	}
 }
@@ -155,15 +155,17 @@ func commands() *cobra.Command {
 	sub.Flags().StringP("how", "w", "well", "how to do it")
 	sub.Flags().Bool("twice", false, "do it again")
 	hidden := &cobra.Command{Use: "secret", Hidden: true, Run: func(*cobra.Command, []string) {}}
+	root.AddGroup(&cobra.Group{ID: "work", Title: "Work:"})
+	sub.GroupID = "work"
 	root.AddCommand(sub, hidden)
 	return root
 }
 
-func TestTheSupervisorsPageHasItsFlags(t *testing.T) {
+func TestAProgramHasASectionWithItsFlags(t *testing.T) {
 	cmd := &cobra.Command{Use: "keep", Long: "keep keeps."}
 	cmd.Flags().String("socket", "/s", "the `path` to listen at")
-	text := programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", cmd)
-	for _, part := range []string{"\nkeep keeps.\n", "\n| `--socket` | path | `/s` | the path to listen at |\n"} {
+	text := flagsPage(cmd)
+	for _, part := range []string{"\n## keep\n\nkeep keeps.\n", "\n| `--socket` | path | `/s` | the path to listen at |\n"} {
 		if !strings.Contains(text, part) {
 			t.Errorf("no %q in\n%s", part, text)
 		}
@@ -173,8 +175,10 @@ func TestTheSupervisorsPageHasItsFlags(t *testing.T) {
 func TestEveryCommandHasASectionWithItsFlagsAndExamples(t *testing.T) {
 	text := cliPage(commands())
 	for _, part := range []string{
+		"\n| Work | [`do`](#do) |\n",
+		"\n## Work\n",
 		"\n| [`do`](#do) | Do a thing |\n",
-		"\n## do\n\n```\ntool do THING [flags]\n```\n\ndo does it.\n",
+		"\n### do\n\n```\ntool do THING [flags]\n```\n\ndo does it.\n",
 		"\n| `-w`, `--how` | string | `well` | how to do it |\n",
 		"\n| `--twice` | — | — | do it again |\n",
 		"\n```sh\ntool do it\n```\n",

@@ -37,13 +37,17 @@ func run(dir string, check bool) error {
 	if err != nil {
 		return err
 	}
+	crds, err := readCRDs(filepath.Join(chartDir, "files"))
+	if err != nil {
+		return err
+	}
 	python := []page{pythonReasons(allReasons())}
 	if check {
 		written, err := prosePages()
 		if err != nil {
 			return err
 		}
-		return errors.Join(verify(dir, pages()), compare(chartDir, chart), compare(pythonDir, python), checkProse(written))
+		return errors.Join(verify(dir, pages(crds)), compare(chartDir, chart), compare(pythonDir, python), checkProse(written))
 	}
-	return errors.Join(write(dir, pages()), write(chartDir, chart), write(pythonDir, python))
+	return errors.Join(write(dir, pages(crds)), write(chartDir, chart), write(pythonDir, python))
 }

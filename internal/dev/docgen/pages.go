@@ -25,18 +25,16 @@ const generated = marker + " from the code. Edit the table in %s instead. -->\n\
 const marker = "<!-- Written by `make docs`"
 
 // pages returns the generated pages of docs/reference.
-func pages() []page {
+func pages(crds []crd) []page {
 	return []page{
 		{"kinds.md", kindsPage(grant.Kinds())},
 		{"reasons.md", reasonsPage(v1alpha1.Reasons()) + pythonReasonsSection()},
 		{"codes.md", codesPage(grant.Codes())},
-		{"agent-flags.md", programPage("Flags of the agent", "internal/node/agentcmd/command.go", agentcmd.Command())},
-		{"supervisor-flags.md", programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", supervisorcmd.Command())},
-		{"relay-flags.md", programPage("Flags of the relay", "internal/bridge/relaycmd/command.go", relaycmd.Command())},
-		{"store-proxy-flags.md", programPage("Flags of the store proxy", "internal/store/proxycmd/command.go", proxycmd.Command())},
-		{"controller-flags.md", programPage("Flags of the controller", "internal/controller/controllercmd/command.go", controllercmd.Command())},
-		{"bridge-flags.md", programPage("Flags of node-mounts-bridge", "internal/bridge/bridgecmd/command.go", bridgecmd.Command())},
-		{"sandbox-flags.md", programPage("node-mounts-sandbox", "internal/sandbox", sandbox.Command())},
+		{"flags.md", flagsPage(
+			agentcmd.Command(), supervisorcmd.Command(), controllercmd.Command(), proxycmd.Command(),
+			relaycmd.Command(), bridgecmd.Command(), sandbox.Command(),
+		)},
+		{"crds.md", crdsPage(crds)},
 		{"metrics.md", metricsPage(telemetry.Metrics(), telemetry.RelayMetrics())},
 		{"cli.md", cliPage(cli.Command())},
 		{"checks.md", checksPage(nodechecks.Checks(), nodechecks.ProbeSteps())},
