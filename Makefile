@@ -392,6 +392,23 @@ generate: ## generate the CRDs from their Go types
 docs: ## generate docs/reference/ from the code
 	$(GO) run ./internal/dev/docgen
 
+# MkDocs and its plugins. They look in PATH for ruff, which formats the Python signatures.
+SITE_DEPS := $(CACHE)/site-$(shell $(SHA256) tools/site/requirements.txt | cut -c1-12)
+MKDOCS     = PATH="$(SITE_DEPS)/bin:$$PATH" mkdocs
+
+.PHONY: site site-serve
+site: $(SITE_DEPS)/installed ## build the documentation site into bin/site/, and fail on a broken link (python3-venv)
+	$(MKDOCS) build --strict
+
+site-serve: $(SITE_DEPS)/installed ## preview the documentation site while you edit it (python3-venv)
+	$(MKDOCS) serve
+
+$(SITE_DEPS)/installed:
+	@echo "installing MkDocs (once; cached in $(@D))"
+	@python3 -m venv --clear $(@D)
+	@$(@D)/bin/pip install -q --disable-pip-version-check --no-deps --no-compile -r tools/site/requirements.txt
+	@touch $@
+
 .PHONY: bench
 BENCH ?= All
 bench: $(if $(filter Draw,$(BENCH)),,$(MINIO)/installed) ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
