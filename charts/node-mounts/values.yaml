@@ -451,7 +451,7 @@ relay:
   # StorageClass of that claim. Empty uses the cluster's default.
   # @schema name
   storageClass: ""
-  # Additional relay flags, such as its limits (see docs/reference/relay-flags.md).
+  # Additional relay flags, such as its limits (see docs/reference/flags.md#node-mounts-relay).
   extraArgs: []
   # Node selector.
   nodeSelector:

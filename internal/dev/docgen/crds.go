@@ -147,7 +147,7 @@ func describeField(s fieldSchema) string {
 func escapeMarkdown(text string) string {
 	parts := strings.Split(text, "`")
 	for i := 0; i < len(parts); i += 2 {
-		parts[i] = strings.NewReplacer("*", `\*`, "<", "&lt;").Replace(parts[i])
+		parts[i] = strings.NewReplacer("*", `\*`, "[", `\[`, "<", "&lt;").Replace(parts[i])
 	}
 	return strings.Join(parts, "`")
 }

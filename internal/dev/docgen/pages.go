@@ -64,7 +64,7 @@ func kindsPage(kinds []grant.KindInfo) string {
 		case k.Kind == grant.KindEmpty:
 			mode = "always `cow`"
 		}
-		row(&b, code(k.Name), code(quoteEmpty(string(k.Kind))), k.Summary, k.SourceForm, code(string(k.Delivery)), missing, mode, value)
+		row(&b, code(k.Name), code(quoteEmpty(string(k.Kind))), k.Summary, escapeMarkdown(k.SourceForm), code(string(k.Delivery)), missing, mode, value)
 	}
 	b.WriteString("\nIn paths and `nfs` exports, repeated slashes are collapsed and a trailing slash is dropped: `h:/a//b/` is\n" +
 		"`h:/a/b`. An export that starts with two slashes is refused.\n")
