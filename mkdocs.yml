@@ -129,13 +129,16 @@ nav:
           - reference/python.md
           - reference/crds.md
           - Helm values: reference/chart.md
+          - reference/annotations.md
           - reference/flags.md
       - Behavior:
           - reference/kinds.md
+          - reference/mounts.md
           - reference/workspaces.md
           - reference/sandboxes.md
           - reference/buckets.md
           - reference/bridge.md
+          - reference/recovery.md
           - reference/store-format.md
       - Diagnostics:
           - reference/reasons.md
