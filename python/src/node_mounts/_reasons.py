@@ -235,7 +235,7 @@ REMEDIES = {
     "CopyNotFound": "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first.",
     "ConcurrentChange": "Do not change one thing from two places at once. Repeat the call if you still need it.",
     "CheckpointsDropped": "Raise history_budget=, or pin() the checkpoints that you need.",
-    "UpstreamChanges": "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/tasks/use-git.md shows.",
+    "UpstreamChanges": "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/guides/use-git.md shows.",
     "NameTaken": "Pass another name=, or call delete_snapshot() first.",
     "RefNotFound": "Correct ref=, or pass a commit's full ID.",
     "RefAmbiguous": "Start ref= with refs/heads/ or refs/tags/.",
