@@ -25,11 +25,13 @@ extra:
   search:
     adr/0: {exclude: true}
     adr/README: {boost: 0.1}
+    performance: {boost: 0.1}
     reference/: {boost: 0.3}
 
 plugins:
   - search:
-      separator: '[\s\-,:!=\[\]()"`/]+|\.(?!\d)'
+      # A dot does not split a name such as store.url.
+      separator: '[\s\-,:!=\[\]()"`/]+|\.(?!\w)'
   - mkdocstrings:
       handlers:
         python:

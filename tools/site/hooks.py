@@ -49,5 +49,9 @@ def on_page_markdown(markdown, page, config, files):
 
 
 def on_page_content(html, page, config, files):
-    """Removes the backslash that GitHub needs before a pipe in a table, even in a code span."""
+    """Shortens Workspace.spec to spec in the table of contents, and removes GitHub's escapes of pipes in tables."""
+    for title in page.toc:
+        for section in title.children:
+            for entry in section.children:
+                entry.title = entry.title.removeprefix(section.title + ".")
     return re.sub(r"<td.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)

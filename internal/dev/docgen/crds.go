@@ -90,6 +90,9 @@ func (w *crdWriter) writeFields(o crdObject) {
 	table(&w.text, "Field", "Type", "Description")
 	for _, name := range slices.Sorted(maps.Keys(o.schema.Properties)) {
 		field := o.schema.Properties[name]
+		if name == "status" { // its default is only a placeholder for the controller's first report
+			field.Default = nil
+		}
 		kind := w.typeName(o.path+"."+name, field)
 		if slices.Contains(o.schema.Required, name) {
 			kind += ", required"
