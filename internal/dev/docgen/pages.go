@@ -74,7 +74,7 @@ func kindsPage(kinds []grant.KindInfo) string {
 func reasonsPage(reasons []v1alpha1.ReasonInfo) string {
 	var b strings.Builder
 	b.WriteString("# Reasons\n\n")
-	fmt.Fprintf(&b, generated, "api/v1alpha1/reason.go or internal/cli/explain_python.go")
+	fmt.Fprintf(&b, generated, "api/v1alpha1 or internal/cli")
 	b.WriteString("A reason explains the `Ready` condition of a `MountBinding`, `MountSnapshot` or `Workspace`, and each mount's state in\n" +
 		"`status.mounts`. Programs read these fields, not the message. A failed mount is retried; a failed snapshot is not.\n" +
 		"Reasons are stable, but new ones may be added. The Pod's annotations and the audit log have [codes](codes.md) instead.\n\n")
