@@ -22,6 +22,9 @@ func Problem(st corev1.PodStatus) string {
 	if st.Phase == corev1.PodFailed && st.Reason != "" {
 		return fmt.Sprintf("kubelet has ended the Pod (%s); check its resources and its node", Quote(st.Reason+": "+st.Message))
 	}
+	if st.Phase == corev1.PodSucceeded { // if evicted containers exit with status 0, only an Event records the eviction
+		return "the Pod has ended (Succeeded); `kubectl describe pod` shows whether kubelet has evicted it"
+	}
 	for _, c := range st.Conditions {
 		if c.Type == corev1.PodScheduled && c.Reason == corev1.PodReasonUnschedulable {
 			cause, _, _ := strings.Cut(c.Message, ". ") // the rest is about preemption

@@ -88,6 +88,9 @@ def pod_problem(pod: Json) -> Problem | None:
     if "deletionTimestamp" in pod["metadata"]:
         cause = _quote(find_condition(pod, "DisruptionTarget", "True").get("message", "no cause is recorded"))
         return Problem(f"the Pod is being deleted ({cause})", "continue in the Pod that replaces it")
+    if status.get("phase") == "Succeeded":  # if evicted containers exit with status 0, only an Event records that
+        remedy = "`kubectl describe pod` shows whether kubelet has evicted it"
+        return Problem("the Pod has ended (Succeeded)", remedy, is_lasting=True)
     if (scheduled := find_condition(pod, "PodScheduled", "False")).get("reason") == "Unschedulable":
         cause = _quote(scheduled.get("message", "").partition(". ")[0])  # the rest is about preemption
         return Problem(f"no node fits the Pod ({cause})", "add a node, or change the Pod's requests or selectors")

@@ -52,3 +52,6 @@
 - problem: "kubelet has ended the Pod (Evicted: The node was low on resource: memory); check its resources and its node"
   lasting: true
   status: {phase: Failed, reason: Evicted, message: "The node was low on resource: memory. "}
+- problem: "the Pod has ended (Succeeded); `kubectl describe pod` shows whether kubelet has evicted it"
+  lasting: true
+  status: {phase: Succeeded, conditions: [{type: PodReadyToStartContainers, status: "False"}]}

@@ -109,7 +109,7 @@ async def raise_if_pod_fails(session: Session, deadline: float) -> None:
     pod = await session.read_pod(deadline - time.monotonic())
     if not pod or not (problem := pod_problem(pod)):
         return
-    will_be_replaced = session.can_wake and pod["status"]["phase"] == "Failed"
+    will_be_replaced = session.can_wake and pod["status"]["phase"] in ("Failed", "Succeeded")
     if (problem.is_lasting and not will_be_replaced) or time.monotonic() >= deadline:
         raise problem.error(pod["metadata"]["name"])
 

@@ -152,12 +152,16 @@ def test_an_eviction_by_kubelet_is_named(sandboxes, ada):
 
     with changed_pool(limit_state) as pool:
         sandbox = sandboxes.create_sandbox(pool, **ada.call)
+        sleeper = SandboxClient(**OPTIONS, idle_timeout=3600).create_sandbox(pool, **ada.call)
         pod = sandbox.get_pod_name()
-        output(sandbox, "head -c 4000000 /dev/zero >/run/node-mounts/large")
+        output(sandbox, "echo kept >work; head -c 4000000 /dev/zero >/run/node-mounts/large")
         until(lambda: get("pod", pod)["status"]["phase"] in ("Failed", "Succeeded"))
-        with fails("PodFailed", "Evicted.*exceeds the limit"):
+        with fails("PodFailed", "(?i)evicted"):
             sandbox.commands.run("true")
-        assert "exceeds the limit" in cli_status(sandbox.claim_name)
+        status = cli_status(sandbox.claim_name)
+        assert output(sleeper, "cat work") == "kept"
+        sleeper.terminate()
+        assert "evicted" in status.lower()
 
 
 def test_deleting_a_user_ends_their_sandboxes_while_another_replica_uses_one(sandboxes, ada):
