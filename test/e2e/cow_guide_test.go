@@ -138,7 +138,7 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	w.removeAll(t, sandbox, agents["agent-1"], agents["agent-2"], agents["agent-3"])
 }
 
-// newGuideReader returns a reader who has followed "Mount your first folder".
+// newGuideReader returns a reader who has followed "Mount a home folder".
 func (w *cowWorld) newGuideReader(t *testing.T, manifest []byte) reader {
 	dir := t.TempDir()
 	must(t, os.Mkdir(dir+"/docs", 0o755))
