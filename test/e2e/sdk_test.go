@@ -101,7 +101,7 @@ func (w sdkWorld) pytest(t *testing.T, pool, args string) {
 // runs those of the main features, and `make soak` also those of failures. The cases share a cluster, and run in turn
 // because each expects to have the only claims.
 //
-//soak:also guides
+//soak:also sandboxes
 func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	w := newRootWorld(t)
 	for _, c := range []struct{ pool, setting, quick string }{
