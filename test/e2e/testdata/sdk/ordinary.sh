@@ -10,7 +10,7 @@ grep -E '^(Cap(Prm|Eff|Bnd)|NoNewPrivs|Seccomp):' /proc/self/status
 echo reopened >/dev/stderr
 
 ls /
-stat -c '%n %F %u:%g %a' / /bin /etc /etc/passwd /root /tmp /var /var/run /run/lock
+stat -c '%n %A %u:%g %a' / /bin /etc /etc/passwd /root /tmp /var /var/run /run/lock
 readlink -f /bin/sh /var/run /tmp/..
 cat /etc/resolv.conf
 grep db.test /etc/hosts
@@ -22,7 +22,7 @@ tar c /srv 2>/dev/null | tar t | sort
 mkdir -p /logs/verifier /mnt/data
 echo 'echo evaluated' >/eval.sh && chmod +x /eval.sh && /eval.sh
 ln /eval.sh /logs/link && mv /logs /app && stat -c '%n %h' /app/link
-cp -a /app /copy && chown -R 70:70 /copy && stat -c '%n %F %u' /copy /copy/link
+cp -a /app /copy && chown -R 70:70 /copy && stat -c '%n %A %u' /copy /copy/link
 rm -rf /app /copy /eval.sh
 mv /srv /moved && ls /moved && mv /moved /srv
 
