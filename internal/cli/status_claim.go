@@ -49,7 +49,8 @@ func (c *clusterFlags) connectAndFindPod(ctx context.Context, arg string) (*sess
 		podErr = err
 	}
 	claim, err := s.getSandboxObject(ctx, agentsandbox.Claims(), ref.Name)
-	if apierrors.IsNotFound(err) && (isClaim || strings.HasPrefix(ref.Name, workspaceClaimPrefix)) {
+	namesClaim := isClaim || strings.HasPrefix(ref.Name, workspaceClaimPrefix)
+	if namesClaim && apierrors.IsNotFound(err) {
 		return nil, nil, cmdline.WithHint(err, "a sandbox that sleeps or has ended has no SandboxClaim; select the namespace with -n")
 	}
 	if err != nil && podErr != nil { // the argument was more likely meant as a Pod
