@@ -182,7 +182,7 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 			t.Errorf("%q: %+v", c.args, got)
 		}
 	}
-	if got := run(t, "help", "status"); got.status != 0 || !strings.Contains(got.out, "status [POD]") {
+	if got := run(t, "help", "status"); got.status != 0 || !strings.Contains(got.out, "status [POD|CLAIM]") {
 		t.Errorf("help about a command: %+v", got)
 	}
 }

@@ -53,7 +53,7 @@ func (c *clusterFlags) connectAndFindPod(ctx context.Context, arg string) (*sess
 	if namesClaim && apierrors.IsNotFound(err) {
 		return nil, nil, cmdline.WithHint(err, "a sandbox that sleeps or has ended has no SandboxClaim; select the namespace with -n")
 	}
-	if err != nil && podErr != nil { // the argument was more likely meant as a Pod
+	if err != nil && !namesClaim { // the argument was more likely meant as a Pod
 		return nil, nil, podErr
 	}
 	if err != nil {
