@@ -12,7 +12,7 @@ sed -i '/^monitoring:/,$d' examples/production/values.yaml
 grep ^kinds: examples/coding-agent/values.yaml >>examples/production/values.yaml
 `
 
-// runExampleAsService runs the quickstart's program in the Pod that stands in for the reader's service.
+// runExampleAsService runs the quickstart's program in the Pod that simulates the reader's service.
 const runExampleAsService = `
 kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants
 kubectl -n coding-agent wait --for=condition=Ready --timeout=10m pod/service
