@@ -15,6 +15,7 @@ from .._bindings import Binding
 from .._errors import (
     ApiError,
     HeldError,
+    MountError,
     NodeMountsError,
     TargetTakenError,
     api_error,
@@ -22,7 +23,7 @@ from .._errors import (
     mount_error,
     timeout_error,
 )
-from .._mounts import ROOT_TARGET, Workspace, generated_names
+from .._mounts import ROOT_TARGET, Mount, Secret, Workspace, generated_names
 from .._operations import Operations
 from .._retained import until_deleted
 from .._types import Json
@@ -241,11 +242,27 @@ class Opening:
         labels = session.lease.object["metadata"].get("labels", {})
         return bool(labels.get(WORKDIR_LABEL) == digest(self._request.workdir))
 
+    def _unrequested_secret(self, bindings: Sequence[Binding]) -> str | None:
+        """Returns the target of a Secret that the sandbox has and this call does not ask for.
+
+        A failed mount counts too, because processes may have read its keys before it failed.
+        """
+        requested = {mount.target: mount.to_dict().get("secret") for mount in self._request.mounts}
+        for binding in bindings:
+            for target, entry in binding.entries.items():
+                if "secret" in entry and entry["secret"] != requested.get(target):
+                    return target
+        return None
+
     async def _join(self, session: Session, bindings: Sequence[Binding]) -> None:
         """Waits for the mounts that another call has requested, and changes none."""
         workdir = self._request.workdir or ""
         if not self._has_same_workdir(session):
             raise mount_error("NotMounted", "another client has moved the workspace to another target", workdir)
+        if target := self._unrequested_secret(bindings):
+            error = mount_error("TargetTaken", "another client has started the sandbox with this Secret", target)
+            error.remedy = "Call create_sandbox() again, which gives the sandbox the mounts of that call."
+            raise error
         await self._until_ready(session)
         for binding in bindings:
             if workdir in binding.entries and not binding.is_in_place(workdir):
@@ -257,8 +274,8 @@ class Opening:
         mounts = self._request.mounts
         desired = {mount.target for mount in mounts}
         present = {target for binding in bindings for target in binding.targets()}
-        keys = {t for b in bindings for t, entry in b.entries.items() if "secret" in entry and not b.has_failed(t)}
-        drops_keys = not keys <= desired  # they would stay in the environment of processes, and in gVisor's cache
+        # After an unmount, the keys would stay in the environment of processes, and in gVisor's cache.
+        drops_keys = self._unrequested_secret(bindings) is not None
         changes_root = ROOT_TARGET in desired ^ present
         if drops_keys or changes_root or not self._has_same_workdir(session):
             return False
@@ -270,10 +287,21 @@ class Opening:
                 await session.mount(kept, self._remaining())
         except (HeldError, TargetTakenError):
             return False
-        # These get a MountBinding of their own, so that their failure does not concern the sandbox's other callers.
         if added := [mount for mount in mounts if mount.target not in present]:
-            await session.mount(added, self._remaining())
+            await self._add(session, added)
         return True
+
+    async def _add(self, session: Session, mounts: Sequence[Mount]) -> None:
+        """Adds mounts in a MountBinding of their own, so that a failure does not affect the sandbox's other callers."""
+        try:
+            await session.mount(mounts, self._remaining())
+        except MountError:
+            # Otherwise a Secret that was never mounted would make the next call replace the Pod.
+            bindings = await session.load(RELEASE_TIMEOUT)
+            failed = {target for binding in bindings for target in binding.entries if binding.has_failed(target)}
+            if refused := [mount.target for mount in mounts if isinstance(mount, Secret) and mount.target in failed]:
+                await session.unmount(refused, RELEASE_TIMEOUT)
+            raise
 
     async def release(self, cause: BaseException) -> None:
         """Deletes the claim of a failed call, unless another call has returned it. Waiting calls start again."""

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from k8s_agent_sandbox.exceptions import SandboxNotFoundError
-from lab import KEYS, NAMESPACE, OPTIONS, POOL, get, kubectl, output
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, get, kubectl, output, until
 from node_mounts import Client, Empty, NodeMountsError, Workspace, WorkspaceRequiredError, WorkspaceWarning
 from node_mounts._scope import OWNER_LABEL
 from node_mounts.sandboxes import SandboxClient
@@ -40,6 +40,25 @@ def test_another_services_binding_cannot_have_a_workspace_purged(sandboxes, ada)
     sandbox.terminate()
     kubectl("delete", "mountbinding", ada.name, "--ignore-not-found")
     assert ada.workspaces() == {"app", "kept"}
+
+
+def test_a_wake_gives_no_keys_to_a_later_call_that_omits_them(sandboxes, ada):
+    old = SandboxClient(**OPTIONS, idle_timeout=3600).create_sandbox(POOL, **ada.call)
+    new = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
+    new.suspend()
+    assert output(old, "echo $API_KEY") == ada.key
+    with pytest.raises(NodeMountsError, match="TargetTaken: keys"):
+        new.commands.run("touch ran")
+    assert output(old, "ls") == ""
+    assert output(sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app]), "echo $API_KEY") == ""
+
+
+def test_no_process_keeps_the_keys_of_an_omitted_secret_whose_mount_has_failed(sandboxes, ada):
+    output(sandboxes.create_sandbox(POOL, **ada.call), "sleep 1000 >/dev/null 2>&1 &")
+    kubectl("label", "secret", f"{ada.name}-keys", "mounts.datalayer.io/mountable-")
+    until(lambda: "Failed" in kubectl("get", "mountbindings", "-o", "jsonpath={.items[*].status.mounts[*].state}"))
+    without_keys = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
+    assert ada.key not in without_keys.commands.run("cat /proc/*/environ").stdout
 
 
 def test_suspend_keeps_the_copy_of_a_later_call(sandboxes, ada):
