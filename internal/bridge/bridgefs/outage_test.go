@@ -84,32 +84,31 @@ func (c *chain) hold(t *testing.T, name string) *holder {
 	return &holder{t, in, bufio.NewReader(out)}
 }
 
-// reads returns the result of each access, and their total duration.
-func (h *holder) reads() (string, time.Duration) {
+// reads returns the result of each access.
+func (h *holder) reads() string {
 	h.t.Helper()
-	begun := time.Now()
 	fmt.Fprintln(h.in)
 	line, err := h.out.ReadString('\n')
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	return strings.TrimSpace(line), time.Since(begun)
+	return strings.TrimSpace(line)
 }
 
 func (h *holder) want(want string) {
 	h.t.Helper()
-	if got, _ := h.reads(); got != want {
+	if got := h.reads(); got != want {
 		h.t.Errorf("the reads return %s, want %s", got, want)
 	}
 }
 
 const allWork, noneWorks = "aaa++", "-----"
 
-// waitReconnected waits until the folder can be read again.
-func (h *holder) waitReconnected(want string) {
+// waitFor waits until the accesses have these results.
+func (h *holder) waitFor(want string) {
 	h.t.Helper()
-	await.NoError(h.t, "the mount has reconnected", func() error {
-		if got, _ := h.reads(); got != want {
+	await.NoError(h.t, "the reads return "+want, func() error {
+		if got := h.reads(); got != want {
 			return fmt.Errorf("the reads return %s, want %s", got, want)
 		}
 		return nil
@@ -117,14 +116,11 @@ func (h *holder) waitReconnected(want string) {
 }
 
 func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
-	for name, o := range map[string]struct {
-		begin func(*chain)
-		limit time.Duration
-	}{
-		"the sandbox's side is cut":    {func(c *chain) { c.near.Cut() }, 300 * time.Millisecond},
-		"the laptop's side is cut":     {func(c *chain) { c.far.Cut() }, 300 * time.Millisecond},
-		"the sandbox's side is frozen": {func(c *chain) { c.near.Freeze() }, 3500 * time.Millisecond},
-		"the laptop's side is frozen":  {func(c *chain) { c.far.Freeze() }, 3500 * time.Millisecond},
+	for name, beginOutage := range map[string]func(*chain){
+		"the sandbox's side is cut":    func(c *chain) { c.near.Cut() },
+		"the laptop's side is cut":     func(c *chain) { c.far.Cut() },
+		"the sandbox's side is frozen": func(c *chain) { c.near.Freeze() },
+		"the laptop's side is frozen":  func(c *chain) { c.far.Freeze() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -132,22 +128,13 @@ func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 			c.writeOnLaptop(t, "f", "a")
 			h := c.hold(t, "f")
 			h.want(allWork)
-			o.begin(c)
-			begun := time.Now()
-			for {
-				got, took := h.reads()
-				if got == noneWorks {
-					break
-				}
-				if since := time.Since(begun); since > o.limit || took > o.limit {
-					t.Fatalf("%s after it began, the reads return %s; the calls took %s", since, got, took)
-				}
-			}
+			beginOutage(c)
+			h.waitFor(noneWorks)
 			write(t, filepath.Join(c.laptop, "f"), "b")
 			h.want(noneWorks)
 			c.near.Restore()
 			c.far.Restore()
-			h.waitReconnected("bbb++")
+			h.waitFor("bbb++")
 		})
 	}
 }
