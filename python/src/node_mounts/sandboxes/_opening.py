@@ -193,6 +193,8 @@ class Opening:
         # The creator of a claim chooses its name and its labels. Admission has checked the user of a MountBinding.
         if not (own := await session.select_own(bindings, self._remaining())):
             raise not_this_users(claim)
+        if request.if_exists is IfExists.JOIN:
+            self._check_can_join(session, own)  # before _use, so that a refusal does not release the claim
         lease = session.lease
         if not await (lease.renew() if request.idle_timeout else lease.extend(self._api, request.lifetime)):
             return None
@@ -254,15 +256,18 @@ class Opening:
                     return target
         return None
 
-    async def _join(self, session: Session, bindings: Sequence[Binding]) -> None:
-        """Waits for the mounts that another call has requested, and changes none."""
-        workdir = self._request.workdir or ""
+    def _check_can_join(self, session: Session, bindings: Sequence[Binding]) -> None:
+        workdir = self._request.workdir
         if not self._has_same_workdir(session):
             raise mount_error("NotMounted", "another client has moved the workspace to another target", workdir)
         if target := self._unrequested_secret(bindings):
             error = mount_error("TargetTaken", "another client has started the sandbox with this Secret", target)
             error.remedy = "Call create_sandbox() again, which gives the sandbox the mounts of that call."
             raise error
+
+    async def _join(self, session: Session, bindings: Sequence[Binding]) -> None:
+        """Waits for the mounts that another call has requested, and changes none."""
+        workdir = self._request.workdir or ""
         await self._until_ready(session)
         for binding in bindings:
             if workdir in binding.entries and not binding.is_in_place(workdir):
