@@ -130,7 +130,7 @@ func (s *session) progressLines(ctx context.Context, p *corev1.Pod) []string {
 	return lines
 }
 
-// printProgress prints each new line of progressLines until stop is called.
+// printProgress shows the wait on the progress line. Until stop is called, it also prints each new cause of the wait.
 func (o *operation) printProgress(ctx context.Context) (stop func()) {
 	o.progress.Show("waiting for the mounts of the Pod " + o.ref.Name)
 	ctx, cancel := context.WithCancel(ctx)

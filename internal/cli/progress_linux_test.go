@@ -13,23 +13,30 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/cli"
+	"github.com/datalayer/node-mounts/internal/cli/progress"
 	"github.com/datalayer/node-mounts/internal/cli/storecmd"
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
+func openTerminal(t *testing.T) (master, terminal *os.File) {
+	t.Helper()
+	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	must(t, err)
+	t.Cleanup(func() { _ = master.Close() })
+	must(t, unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
+	number, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
+	must(t, err)
+	terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	must(t, err)
+	return master, terminal
+}
+
 // runOnTerminal runs a command with a pseudo-terminal as its standard error, and as its standard output unless that is
 // set. It calls proceed once the output matches pattern, and returns what the screen shows after the command has ended.
 func runOnTerminal(ctx context.Context, t *testing.T, inv cli.Invocation, pattern string, proceed func()) string {
 	t.Helper()
-	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	must(t, err)
-	defer master.Close()
-	must(t, unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
-	number, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
-	must(t, err)
-	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
-	must(t, err)
+	master, terminal := openTerminal(t)
 	inv.Err = terminal
 	if inv.Out == nil {
 		inv.Out = terminal
@@ -71,6 +78,21 @@ func TestAWaitShowsProgressOnlyOnTheTerminalAndErasesIt(t *testing.T) {
 	got := runOnTerminal(ctx, t, inv, `\[0:\d\d\] waiting for the mounts of the Pod sandbox`, interrupt)
 	if got != "error: interrupted\n" || out.Len() > 0 {
 		t.Errorf("the screen shows %q, and the output is %q", got, out.String())
+	}
+}
+
+func TestProgressLeavesTheTerminalToTheReaderOfAPipe(t *testing.T) {
+	t.Parallel()
+	_, terminal := openTerminal(t)
+	defer terminal.Close()
+	reader, pipe, err := os.Pipe()
+	must(t, err)
+	defer reader.Close()
+	defer pipe.Close()
+	ctx, stop := progress.Start(t.Context(), pipe, terminal)
+	defer stop()
+	if progress.From(ctx).Err != terminal {
+		t.Error("the progress line has taken over standard error")
 	}
 }
 

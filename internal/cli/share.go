@@ -283,6 +283,7 @@ func (s *shareOptions) allow(cmd *cobra.Command, folder *share.Folder) error {
 	folder.Ask = func(path string) bool {
 		s.promptMu.Lock()
 		defer s.promptMu.Unlock()
+		progress.From(cmd.Context()).Hide()
 		code := strconv.Itoa(100 + rand.IntN(900)) // unlike "y", it cannot have been typed ahead
 		printAboveActivity(cmd.ErrOrStderr(), fmt.Sprintf("The sandbox wants to change %+q, which could let it run commands on this computer.", path))
 		lines := bufio.NewScanner(in)

@@ -3,6 +3,7 @@
 //	[0:12] copying: 3 of 40 directories (1.2 GiB read)
 //
 // The line appears after a second, and is erased before any other output. Without a terminal, nothing is written.
+// Call Hide before you prompt the user.
 package progress
 
 import (
@@ -34,12 +35,11 @@ type Line struct {
 	terminal  io.Writer
 	bytesRead atomic.Int64
 
-	mu         sync.Mutex // guards the fields below, and all writes to the streams
-	activity   string     // empty while the line is hidden
-	started    time.Time
-	isDrawn    bool
-	isMidLine  bool // other output has not ended its line yet
-	isDisabled bool
+	mu        sync.Mutex // guards the fields below, and all writes to the streams
+	activity  string     // empty while the line is hidden
+	started   time.Time
+	isDrawn   bool
+	isMidLine bool // other output has not ended its line yet
 }
 
 type contextKey struct{}
@@ -48,12 +48,13 @@ type contextKey struct{}
 func Start(ctx context.Context, out, errOut io.Writer) (_ context.Context, stop func()) {
 	l := &Line{Out: out, Err: errOut, terminal: errOut}
 	ctx = context.WithValue(ctx, contextKey{}, l)
-	if TerminalWidth(errOut) == 0 {
+	// The reader of a pipe may use the terminal at any time, as a pager or the password prompt of ssh does.
+	if TerminalWidth(errOut) == 0 || hasType(out, fs.ModeNamedPipe) {
 		return ctx, func() {}
 	}
 	l.Err = stream{line: l, to: errOut}
-	if !isRegularFile(out) {
-		l.Out = stream{line: l, to: out, isPipe: TerminalWidth(out) == 0}
+	if !hasType(out, regularFile) {
+		l.Out = stream{line: l, to: out}
 	}
 	stopped := make(chan struct{})
 	go func() {
@@ -106,7 +107,7 @@ func (l *Line) draw() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	elapsed := time.Since(l.started)
-	if l.activity == "" || elapsed < delay || l.isMidLine || l.isDisabled {
+	if l.activity == "" || elapsed < delay || l.isMidLine {
 		return
 	}
 	seconds := int(elapsed.Seconds())
@@ -128,9 +129,8 @@ func (l *Line) eraseLocked() {
 
 // stream is an output that may appear on the same terminal as the line.
 type stream struct {
-	line   *Line
-	to     io.Writer
-	isPipe bool
+	line *Line
+	to   io.Writer
 }
 
 func (s stream) Write(p []byte) (int, error) {
@@ -139,9 +139,6 @@ func (s stream) Write(p []byte) (int, error) {
 	s.line.eraseLocked()
 	if len(p) > 0 {
 		s.line.isMidLine = p[len(p)-1] != '\n'
-	}
-	if s.isPipe { // From now on its reader, such as a pager, may write to the terminal at any time.
-		s.line.isDisabled = true
 	}
 	return s.to.Write(p)
 }
@@ -159,11 +156,13 @@ func TerminalWidth(w io.Writer) int {
 	return max(1, cmp.Or(columns, 80)-len("^C")-1) // the terminal echoes Ctrl-C at the end of the line
 }
 
-func isRegularFile(w io.Writer) bool {
+const regularFile fs.FileMode = 0
+
+func hasType(w io.Writer, fileType fs.FileMode) bool {
 	file, ok := w.(fs.File)
 	if !ok {
 		return false
 	}
 	info, err := file.Stat()
-	return err == nil && info.Mode().IsRegular()
+	return err == nil && info.Mode().Type() == fileType
 }

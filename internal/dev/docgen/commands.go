@@ -17,7 +17,7 @@ func cliPage(root *cobra.Command) string {
 	fmt.Fprintf(&b, generated, "internal/cli")
 	b.WriteString(root.Short + ". The same binary works as the\nkubectl plugin " + code("kubectl node-mounts") + " " +
 		"([setup](../operations/install.md#as-a-kubectl-plugin)).\nFailures print an `error:` line and, where possible, a `hint:` line with what to do.\n\n")
-	b.WriteString("On a terminal, a command that takes more than a second shows its progress on standard error.\n\n")
+	b.WriteString("On a terminal, a command that waits or transfers files shows its progress on standard error, unless its output is piped.\n\n")
 	groups := commandGroups(root)
 	table(&b, "Task", "Commands")
 	for _, group := range groups {
