@@ -3,6 +3,7 @@ site_name: Node Mounts
 site_description: Mount directories and saved workspaces into running Kubernetes Pods.
 site_url: !ENV [SITE_URL, "https://datalayer.github.io/node-mounts/"]
 site_dir: bin/site
+watch: [python/src, charts/node-mounts/README.md]
 
 # The site sends no request to another host. Web fonts would, and so would repo_url and Mermaid diagrams.
 theme:
@@ -130,7 +131,7 @@ nav:
           - reference/cli.md
           - reference/python.md
           - reference/crds.md
-          - Helm values: reference/chart.md
+          - Helm values: reference/chart.md   # tools/site/hooks.py creates it from the chart's README
           - reference/annotations.md
           - reference/flags.md
       - Behavior:

@@ -49,6 +49,9 @@ func readCRDs(dir string) ([]crd, error) {
 		if err := yaml.Unmarshal(text, &crds[i]); err != nil {
 			return nil, fmt.Errorf("read %s: %w", file, err)
 		}
+		if n := len(crds[i].Spec.Versions); n != 1 {
+			return nil, fmt.Errorf("%s must be a CRD with one version, but has %d", file, n)
+		}
 	}
 	return crds, nil
 }
@@ -67,8 +70,9 @@ type crdObject struct {
 func crdsPage(crds []crd) string {
 	var w crdWriter
 	w.text.WriteString("# Custom resources\n\n")
-	fmt.Fprintf(&w.text, generated, "api/v1alpha1")
-	w.text.WriteString("This page lists the fields of every custom resource. In a cluster, `kubectl explain` prints the same descriptions.\n\n")
+	w.text.WriteString(marker + " from the CRDs. Edit the comments in api/v1alpha1, and run `make generate docs`. -->\n\n")
+	w.text.WriteString("This page lists the fields of every custom resource. In a cluster, `kubectl explain` prints the same descriptions.\n" +
+		"Fields of the same type share a table. The API server enforces further rules, and its errors explain them.\n\n")
 	table(&w.text, "Kind", "API version", "Scope")
 	for _, c := range crds {
 		row(&w.text, headingLink(c.Spec.Names.Kind, c.Spec.Names.Kind), code(c.Spec.Group+"/"+c.Spec.Versions[0].Name), c.Spec.Scope)
@@ -130,6 +134,7 @@ func describeField(s fieldSchema) string {
 	text := escapeMarkdown(s.Description)
 	values := s.Enum
 	if s.Items != nil {
+		text = strings.TrimSpace(text + " " + escapeMarkdown(s.Items.Description))
 		values = s.Items.Enum
 	}
 	for _, fact := range []struct{ name, value string }{

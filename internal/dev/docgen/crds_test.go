@@ -28,7 +28,7 @@ spec:
 		t.Fatal(err)
 	}
 	const want = "---|\n| `first` | [object](#thingfirst), required | Matches a/\\*. |\n" +
-		"| `others` | list of [object](#thingfirst) | More. Maximum items: `3`. |\n" +
+		"| `others` | list of [object](#thingfirst) | More. Matches a/\\*. Maximum items: `3`. |\n" +
 		"\n### Thing.first\n\n| Field | Type | Description |\n|---|---|---|\n" +
 		"| `mode` | string | The mode. Values: `ro`, `rw`. Default: `\"ro\"`. |\n"
 	if got := crdsPage([]crd{c}); !strings.HasSuffix(got, want) {
