@@ -18,7 +18,7 @@ store:
     limits: {memory: 512Mi}
 
 controller:
-  retention: 168h                   # how long a deleted workspace can be brought back
+  retention: 168h                   # how long files outlive `kubectl delete`; the CLI and Python purge at once by default
   labels:                           # only agent-sandbox may link a Pod to a SandboxClaim, and so to its mounts
     agents.x-k8s.io/claim-uid: ["system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"]
   resources:                        # enough for 100,000 idle workspaces
