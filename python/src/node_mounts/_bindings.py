@@ -64,7 +64,7 @@ class Binding:
     def __init__(self, o: Json) -> None:
         self.object = o
         self.name: str = o["metadata"]["name"]
-        self.entries = {entry["target"]: entry for entry in o["spec"].get("mounts", [])}
+        self.entries: dict[str, Json] = {entry["target"]: entry for entry in o["spec"].get("mounts", [])}
         self.condition = ready_condition(o)
         self.is_current = self.condition["reason"] != "WaitingForController"  # whether the status is about this spec
         self.statuses = {status["target"]: status for status in o.get("status", {}).get("mounts", [])}
