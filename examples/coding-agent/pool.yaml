@@ -37,7 +37,7 @@ spec:
           image: python:3.11          # yours; it needs /bin/sh
           command: [/opt/node-mounts/node-mounts-sandbox, runtime, start, --volume=/home, --]
           args: [/opt/node-mounts/sandboxd, --rest-port=24801, --grpc-port=24802]   # leaves 8080 and 9090 free
-          env: [{name: HOME, value: /home/agent}]      # the mount with the target "agent", if there is one
+          env: [{name: HOME, value: /home/agent}]      # to keep its files, mount a workspace at "agent"
           workingDir: /               # no mount exists yet
           ports:                      # the client finds them by their names
             - {name: sandboxd-rest, containerPort: 24801}

@@ -12,20 +12,11 @@ sed -i '/^monitoring:/,$d' examples/production/values.yaml
 grep ^kinds: examples/coding-agent/values.yaml >>examples/production/values.yaml
 `
 
-// reserveDisk changes the pool as step 5 describes, for the example's workspace of 256Mi.
+// reserveDisk changes the pool as step 6 describes, for the example's workspace of 256Mi.
 const reserveDisk = `
 sed -i -e '/^      labels:/a\      annotations: {runtime-pools.datalayer.io/node-mount-gateway-reserve: 600Mi}' \
   -e 's/memory: 128Mi}/memory: 128Mi, ephemeral-storage: 700Mi}/' examples/coding-agent/pool.yaml
 grep -q gateway-reserve examples/coding-agent/pool.yaml
-`
-
-// runExampleAsService runs the quickstart's program in the Pod that simulates the reader's service.
-const runExampleAsService = `
-kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants
-kubectl -n coding-agent wait --for=condition=Ready --timeout=10m pod/service
-tar -c python/{LICENSE,README.md,pyproject.toml,requirements-test.txt,src} | kubectl -n coding-agent exec -i service -- tar -xo
-kubectl -n coding-agent exec service -- pip install --quiet --constraint python/requirements-test.txt './python[sandboxes]'
-kubectl -n coding-agent exec -i service -- python3 -u - <examples/coding-agent/main.py
 `
 
 // goToProduction runs all commands of the checklist, on a cluster that has agent-sandbox but not Node Mounts.
@@ -33,6 +24,7 @@ func (r reader) goToProduction(t *testing.T, bucket *bucketStore) {
 	commands := strings.Join(commandBlocks(t, "docs/operations/production.md", ""), "")
 	r.env = slices.Concat(r.env, []string{"TAG=v1", "STORE_URL=" + bucket.front.URL("production"), "COMMANDS=" + commands})
 	r.do(t, adaptProductionValues+reserveDisk)
-	bucket.wantNoCredentialIn(t, "the checklist's output", r.do(t, withDocker+`bash -euc "$COMMANDS"`))
-	wantMatch(t, r.do(t, runExampleAsService), `with the winner promoted: \d+ passed$`)
+	out := r.do(t, withDocker+`bash -euc "$COMMANDS"`)
+	bucket.wantNoCredentialIn(t, "the checklist's output", out)
+	wantMatch(t, out, `with the winner promoted: \d+ passed$`)
 }
