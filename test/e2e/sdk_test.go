@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/test/node"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const sdkPage = "docs/guides/sandbox-sdk.md"
@@ -97,26 +96,47 @@ func (w sdkWorld) pytest(t *testing.T, pool, args string) {
 	t.Log(w.python(t, pool, "-m pytest -v --tb=short --durations=0 -p no:cacheprovider -W error::UserWarning "+args))
 }
 
-// TestTheSDKsSandboxesHaveTheirUsersMounts runs the tests in testdata/sdk, with the real SDK and sandboxd. Every change
-// runs those of the main features, and `make soak` also those of failures. The cases share a cluster, and run in turn
-// because each expects to have the only claims.
-//
-//soak:also sandboxes
+// pytestInNewPool starts a pool, and runs each selection of tests as a subtest with a timeout of its own. They run in
+// turn, because each expects to have the only claims.
+func (w sdkWorld) pytestInNewPool(t *testing.T, pool, setting string, selections ...string) {
+	t.Helper()
+	w.startPool(t, pool, setting)
+	defer w.unmake(t, "SandboxWarmPool", pool)
+	for _, selection := range selections {
+		t.Run(strings.Fields(selection)[0], func(t *testing.T) { w.pytest(t, pool, selection) })
+	}
+}
+
+// TestTheSDKsSandboxesHaveTheirUsersMounts runs the tests of the main features in testdata/sdk, with the real SDK and
+// sandboxd.
 func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	w := newRootWorld(t)
-	for _, c := range []struct{ pool, setting, quick string }{
-		{"assistants", "", "test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request"},
-		{"assistants-in-gvisor", "runtimeClassName: " + gvisor, "test_features.py -k the_page"},
-	} {
-		t.Run(c.pool, func(t *testing.T) {
-			w.startPool(t, c.pool, c.setting)
-			defer w.unmake(t, "SandboxWarmPool", c.pool)
-			w.pytest(t, c.pool, soak.Size(c.quick, "test_features.py test_tokens.py test_failures.py test_causes.py test_forks.py test_sleep.py test_sharing.py test_processes.py test_service.py"))
-		})
-	}
+	t.Run("runc", func(t *testing.T) {
+		w.pytestInNewPool(t, "assistants", "",
+			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request")
+	})
+	t.Run(gvisor, func(t *testing.T) {
+		w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor, "test_features.py -k the_page")
+	})
 	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, "test_root.py") })
-	if soak.Enabled() {
-		t.Run("Git", w.testGitPage)
-	}
+	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
+}
+
+//soak:only sandboxes
+func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
+	w := newRootWorld(t)
+	w.pytestInNewPool(t, "assistants", "",
+		"test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py")
+	t.Run("Git", w.testGitPage)
+	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
+}
+
+// TestTheSDKsSandboxesWorkUnderGVisor repeats the tests whose results can depend on the runtime.
+//
+//soak:only gvisor
+func TestTheSDKsSandboxesWorkUnderGVisor(t *testing.T) {
+	w := newRootWorld(t)
+	w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor,
+		"test_causes.py", "test_sleep.py", "test_failures.py", "test_forks.py", "test_processes.py", "test_features.py")
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }
