@@ -20,8 +20,9 @@ type credential struct {
 	deleteAt  time.Time // set once no mount uses the Secret
 
 	// Set if the last refresh failed.
-	refusal *grant.Refusal
-	backoff time.Duration
+	refusal         *grant.Refusal
+	awaitsAPIServer bool // the refusal is only an outage of the API server
+	backoff         time.Duration
 }
 
 // credentialStore holds credentials by Pod and Secret name. The zero value is ready to use.

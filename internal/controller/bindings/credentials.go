@@ -221,6 +221,7 @@ func (r *credentialReconciler) refresh(ctx context.Context, pod *corev1.Pod, m d
 		refusal = &grant.Refusal{Code: grant.CodeSecretRefused, Message: "cannot write the credentials to a Secret: see the controller's log"}
 	}
 	state.refusal = refusal
+	state.awaitsAPIServer = !isRefusal && isOutage(err)
 	state.backoff = nextBackoff(state.backoff, maxBackoff(m.Mount))
 	state.refreshAt = r.Clock.Now().Add(jitter(state.backoff))
 	return state

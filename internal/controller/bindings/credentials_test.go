@@ -1,6 +1,7 @@
 package bindings
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -59,6 +60,16 @@ func TestASessionIsRefreshedInPlaceBeforeItExpires(t *testing.T) {
 	f.terminate(pod, tenYears) // it may still be saving files
 	f.clock.Step(due)
 	f.expectValue(pod, secret, awscreds.KeyAccessKeyID, "key-3")
+}
+
+func TestAnOutageOfTheAPIServerDelaysASessionButDoesNotFailIt(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	o := f.createObject("o", byName(pod), bucket("taxi"))
+	f.restart(failSecretCreation(context.DeadlineExceeded))
+	f.reconcile(f.credentials, pod)
+	f.expectGrant(pod)
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonInProgress, "waiting for the API server")
 }
 
 func TestARestartedControllerKeepsASessionUntilItIsDue(t *testing.T) {

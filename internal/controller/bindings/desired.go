@@ -407,10 +407,17 @@ func (s *shared) allProblems(pod *corev1.Pod, desired desiredState) []problem {
 func (s *shared) credentialProblems(pod *corev1.Pod, desired []desiredMount) (problems []problem) {
 	credentials := s.credentials.forPod(pod)
 	for _, m := range desired {
-		if c := credentials[m.Secret]; m.managedSecret && c.refusal != nil && s.Clock.Now().After(c.expires) {
+		c := credentials[m.Secret]
+		lacksCredentials := m.managedSecret && c.refusal != nil && s.Clock.Now().After(c.expires)
+		lacksSecret := m.use.problem != "" && !m.doesWithoutSecret()
+		switch {
+		case lacksCredentials && c.awaitsAPIServer:
+			problems = append(problems, m.spec.postponed(v1alpha1.ReasonInProgress, "waiting for the API server: "+c.refusal.Message))
+		case lacksCredentials:
 			problems = append(problems, m.spec.problem(c.refusal.Code, c.refusal.Message))
-		}
-		if m.use.problem != "" && !m.doesWithoutSecret() {
+		case lacksSecret && m.use.awaitsAPIServer:
+			problems = append(problems, m.spec.postponed(v1alpha1.ReasonInProgress, "waiting for the API server: "+m.use.problem))
+		case lacksSecret:
 			message := m.use.problem
 			if metadata := m.spec.decision.SecretOwner.Metadata; metadata != "" {
 				message += "; if it is this user's own, it needs " + metadata

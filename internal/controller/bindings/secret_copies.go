@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
+	"net/http"
 	"slices"
 	"time"
 
@@ -43,6 +45,8 @@ type secretUse struct {
 	revoked bool
 	problem string // why the mounts do not work, for the status and an Event
 	version string // the resource version of the original that the copy has, or ""
+
+	awaitsAPIServer bool // the problem is only an outage of the API server
 }
 
 // secretCopyState is the state of one copy of a Pod.
@@ -245,7 +249,7 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secr
 		if previous.direct {
 			return secretUse{direct: true}
 		}
-		return secretUse{problem: "cannot read the Secret " + name + ": see the controller's log"}
+		return secretUse{problem: "cannot read the Secret " + name + ": see the controller's log", awaitsAPIServer: isOutage(err)}
 	case isOwnedBy(original, pod):
 		return needsNoCopy
 	}
@@ -268,9 +272,19 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secr
 			remedy := "delete the Secret " + duplicate + " if it is immutable or not of type Opaque, or else see the controller's log"
 			return secretUse{revoked: true, problem: "cannot copy the Secret " + name + ": " + remedy}
 		}
-		return secretUse{problem: "cannot copy the Secret " + name + ": see the controller's log"}
+		return secretUse{problem: "cannot copy the Secret " + name + ": see the controller's log", awaitsAPIServer: isOutage(err)}
 	}
 	return secretUse{synced: true, version: original.ResourceVersion}
+}
+
+// isOutage reports whether a request has failed with a timeout, a connection error, a 5xx or a 429. The mount is then
+// pending rather than failed, because clients stop waiting for a failed mount.
+func isOutage(err error) bool {
+	if response, hasResponse := errors.AsType[*apierrors.StatusError](err); hasResponse {
+		return response.Status().Code >= http.StatusInternalServerError || apierrors.IsTooManyRequests(err)
+	}
+	_, isFromNetwork := errors.AsType[net.Error](err) // includes context.DeadlineExceeded
+	return isFromNetwork
 }
 
 func isOwnedBy(s *corev1.Secret, pod *corev1.Pod) bool {

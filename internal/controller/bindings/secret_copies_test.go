@@ -169,6 +169,41 @@ func TestARestartedControllerKeepsItsEntriesWhileSecretsCannotBeRead(t *testing.
 	}
 }
 
+// failSecretCreation fails every request that creates a Secret.
+func failSecretCreation(err error) interceptor.Funcs {
+	return interceptor.Funcs{Create: func(ctx context.Context, c client.WithWatch, o client.Object, options ...client.CreateOption) error {
+		if _, ok := o.(*corev1.Secret); ok {
+			return err
+		}
+		return c.Create(ctx, o, options...)
+	}}
+}
+
+func TestAnOutageOfTheAPIServerDelaysASecretButDoesNotFailIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		fault  interceptor.Funcs
+		reason string
+	}{
+		"a read is throttled": {failSecretReads(apierrors.NewTooManyRequests("busy", 1)), v1alpha1.ReasonInProgress},
+		"a write times out":   {failSecretCreation(context.DeadlineExceeded), v1alpha1.ReasonInProgress},
+		"a write gets a 503":  {failSecretCreation(apierrors.NewServiceUnavailable("down")), v1alpha1.ReasonInProgress},
+		"a write is denied":   {failSecretCreation(forbidden()), v1alpha1.ReasonSecretRefused},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			pod := f.createPod("pod")
+			f.createMountable("keys", "one")
+			o := f.createObject("o", byName(pod), secretMount("keys", "keys"))
+			f.restart(c.fault)
+			if f.expectCopy(pod, "keys", "") == 0 {
+				t.Error("the copy is not tried again")
+			}
+			f.expectGrant(pod)
+			f.expectReady(o, metav1.ConditionFalse, c.reason, "the Secret keys")
+		})
+	}
+}
+
 func TestAPodsOwnSecretIsUsedDirectly(t *testing.T) {
 	for name, funcs := range map[string]interceptor.Funcs{"readable": {}, "forbidden": failSecretReads(forbidden())} {
 		t.Run(name, func(t *testing.T) {
