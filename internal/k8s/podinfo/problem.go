@@ -45,6 +45,10 @@ func containerProblem(c corev1.ContainerStatus) string {
 		case "OOMKilled":
 			return "has run out of memory (OOMKilled); use less, or raise its memory limit"
 		case "StartError":
+			// runsc reports this if kubelet restarts a container before it notices that the whole sandbox was killed.
+			if strings.Contains(exit.Message, "cannot load sandbox") {
+				return "has lost its gVisor sandbox; the usual cause is the Pod's memory limit"
+			}
 			return "cannot run its command (StartError); check that its image contains that program"
 		}
 		return fmt.Sprintf("has exited with status %d; `kubectl logs` shows why", exit.ExitCode)

@@ -22,6 +22,8 @@ SHORT_RUN = timedelta(seconds=10)
 # An exit within this time explains a broken connection.
 RECENT = timedelta(seconds=15)
 
+# runsc reports this if kubelet restarts a container before it notices that the whole sandbox was killed.
+_GVISOR_HAS_EXITED = "cannot load sandbox"
 _PULL_REASONS = re.compile("Image|RegistryUnavailable|SignatureValidationFailed")
 _PULL_BACKOFF = re.compile(r'^Back-off pulling image "[^"]*": \w+: ')
 # Other failures of a pull, such as a rate limit, clear by themselves.
@@ -107,13 +109,14 @@ def pod_problem(pod: Json) -> Problem | None:
     return None
 
 
-def recent_loss(pod: Json) -> Problem | None:
-    """Returns what has just ended a Pod's processes, even if its container is running again."""
+def recent_loss(pod: Json, delay: float = 0) -> Problem | None:
+    """Returns what has ended a Pod's processes, even if they run again. The caller may be `delay` seconds late."""
+    earliest = datetime.now(UTC) - RECENT - timedelta(seconds=delay)
     if (problem := pod_problem(pod)) and not problem.is_usual:
         return problem
     for container in pod["status"].get("containerStatuses", []):
         end = container["state"].get("terminated") or container.get("lastState", {}).get("terminated", {})
-        if end.get("finishedAt") and datetime.now(UTC) - datetime.fromisoformat(end["finishedAt"]) < RECENT:
+        if end.get("finishedAt") and datetime.fromisoformat(end["finishedAt"]) > earliest:
             return _exit_problem(pod, container, end)
     return None
 
@@ -144,6 +147,8 @@ def _exit_problem(pod: Json, container: Json, end: Json) -> Problem:
     """Describes one exit of a container. `container` is its status."""
     subject = f"the container {container['name']}"
     keeps_failing = container.get("restartCount", 0) >= CRASH_LOOP_RESTARTS
+    if end.get("reason") == "StartError" and _GVISOR_HAS_EXITED in end.get("message", ""):
+        return Problem(f"{subject} has lost its gVisor sandbox", "the usual cause is the Pod's memory limit")
     if end.get("reason") == "StartError":
         remedy = "check that its image contains that program"
         return Problem(f"{subject} cannot run its command (StartError)", remedy, keeps_failing)

@@ -23,6 +23,13 @@
 - problem: the container main has run out of memory (OOMKilled); use less, or raise its memory limit
   status:
     containerStatuses: [{name: main, state: {terminated: {exitCode: 137, reason: OOMKilled}}}]
+- problem: the container main has lost its gVisor sandbox; the usual cause is the Pod's memory limit
+  status:
+    containerStatuses:
+      - name: main
+        restartCount: 2
+        state: {waiting: {reason: RunContainerError}}
+        lastState: {terminated: {exitCode: 128, reason: StartError, message: "creating container: cannot load sandbox: SECRET"}}
 - problem: the container main cannot run its command (StartError); check that its image contains that program
   lasting: true
   status:

@@ -21,7 +21,7 @@ from .._scope import get_claim
 from .._types import Claim, Json
 from ._request import is_copy
 from ._sdk import result_of
-from ._session import Session
+from ._session import Session, instance_of
 
 # How long an interrupted command waits for kubelet to report the cause.
 REPORT_TIMEOUT = 5
@@ -114,28 +114,39 @@ async def raise_if_pod_fails(session: Session, deadline: float) -> None:
         raise problem.error(pod["metadata"]["name"])
 
 
-async def interruption(session: Session, pod_uid: str | None) -> NodeMountsError:
-    """Returns the error for a command that has lost its connection to this Pod."""
+async def interruption(session: Session, pod_uid: str | None, delay: float = 0) -> NodeMountsError:
+    """Returns the error for a command that has lost its connection to this Pod, up to `delay` seconds ago."""
     message = f"the sandbox {session.claim.name} has lost its container or its connection during a command"
     with suppress(ApiError):  # the caller must learn in any case that the command may have run
-        if loss := await _until_reported(session, pod_uid):
+        if loss := await _until_reported(session, pod_uid, delay):
             message += f": {loss}"
     return mount_error("CommandInterrupted", message)
 
 
-async def _until_reported(session: Session, pod_uid: str | None) -> Problem | None:
+async def _until_reported(session: Session, pod_uid: str | None, delay: float) -> Problem | None:
     deadline = time.monotonic() + REPORT_TIMEOUT
     while time.monotonic() < deadline:
         pod = await session.read_pod(0)
         if not pod or pod["metadata"]["uid"] != pod_uid:
             return Problem("its Pod was deleted or evicted", "its workspaces continue in the next Pod")
-        if loss := recent_loss(pod):
+        if loss := recent_loss(pod, delay):
             return loss
         await session.sleep(POLL_INTERVAL / 2)
     return None
 
 
-def command_timeout_error(seconds: float) -> NodeMountsError:
+async def explain_timeout(session: Session, pod_before: Json, seconds: float) -> NodeMountsError:
+    """Returns the error for a command that has not responded. `pod_before` is its Pod at the time of connecting.
+
+    A lost node closes no connection, and neither does gVisor when it is killed for lack of memory.
+    """
+    pod_uid = pod_before["metadata"]["uid"]
+    with suppress(ApiError):
+        pod = await session.read_pod(0)
+        if not pod or pod["metadata"]["uid"] != pod_uid or "deletionTimestamp" in pod["metadata"]:
+            return await interruption(session, pod_uid)
+        if instance_of(pod) != instance_of(pod_before) and recent_loss(pod, seconds):
+            return await interruption(session, pod_uid, seconds)
     message = f"the command has timed out after {seconds:g} seconds"
     return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
 

@@ -22,7 +22,7 @@ from .._types import Claim, Json
 from .._workspaces import warn_of_problems
 from ._failures import (
     check_exit,
-    command_timeout_error,
+    explain_timeout,
     interruption,
     raise_if_pod_fails,
     warn_if_killed,
@@ -88,10 +88,14 @@ class Runtime:
         self._lock = threading.Lock()  # guards the replacement of the next four
         self.connector = self._new_connector(session.sandbox_name, sdk.connection_config)
         self._token: str | None = None
-        self._pod_uid: str | None = None  # whose token the connector has
+        self._pod: Json = {}  # whose token the connector has
         self._claim: Claim | None = None  # of that Pod
         self._is_connected = False  # whether that Pod is assumed to be there
         self._is_closed = False
+
+    @property
+    def _pod_uid(self) -> str | None:
+        return self._pod["metadata"]["uid"] if self._pod else None
 
     async def close(self) -> None:
         self._is_closed = True
@@ -184,7 +188,7 @@ class Runtime:
                 raise api_error("Forbidden", str(error), remedy) from error
             raise _NotStartedError(str(error)) from error
         except RuntimeError as error:
-            self._raise_if_known(error, timeout)
+            await self._raise_if_known(error, timeout)
             await self.raise_if_interrupted(error)
             raise
 
@@ -203,7 +207,7 @@ class Runtime:
         warn_if_killed(self.session, result.exit_code)
         return result
 
-    def _raise_if_known(self, error: RuntimeError, timeout: float) -> None:
+    async def _raise_if_known(self, error: RuntimeError, timeout: float) -> None:
         """Raises _NotStartedError, or an error with a reason, in place of the SDK's."""
         self._is_connected = False
         if not isinstance(cause := error.__cause__, grpc.RpcError):
@@ -215,7 +219,7 @@ class Runtime:
         if code == grpc.StatusCode.PERMISSION_DENIED:
             raise mount_error("WorkdirUnusable", f"sandboxd cannot start a shell in the workdir: {details}") from error
         if code == grpc.StatusCode.DEADLINE_EXCEEDED:
-            raise command_timeout_error(timeout) from error
+            raise await explain_timeout(self.session, self._pod, timeout) from error
         lacks_workdir = code == grpc.StatusCode.NOT_FOUND
         # gRPC has the same code for a connection that breaks while the command runs.
         never_connected = code == grpc.StatusCode.UNAVAILABLE and details.startswith("failed to connect")
@@ -266,7 +270,7 @@ class Runtime:
             has_changed = pod_uid != previous_uid or token != self._token
             if has_changed:
                 self.connector = self._connector_with(token, pod)
-                self._pod_uid, self._token = pod_uid, token
+            self._pod, self._token = pod, token
             has_woken, self._claim = self._claim != claim, claim
         self._is_connected = True
         if has_changed:

@@ -66,7 +66,7 @@ def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, works
     raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")
 
 
-def _instance_id(pod: Json) -> str | None:
+def instance_of(pod: Json) -> str | None:
     """Identifies the running container of sandboxd, which is the first unless another one names its port."""
     containers = pod["spec"]["containers"]
     serving = [c for c in containers if any(port.get("name") == "sandboxd-grpc" for port in c.get("ports", ()))]
@@ -270,7 +270,7 @@ class Session:
             return None
         with unless_not_found():
             pod = await read_pod(self._call(timeout).api, replace(self.claim, uid=claim["metadata"]["uid"]))
-            return _instance_id(pod)
+            return instance_of(pod)
         return None
 
     async def suspend(self, timeout: float) -> None:
