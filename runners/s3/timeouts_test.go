@@ -96,7 +96,7 @@ func wantTimeouts(t *testing.T, fault string) {
 
 	s.clearFaults()
 	await.NoError(t, "everything works", func() error {
-		return within(t, callLimit, "a call", func() error {
+		return within(t, 3*callLimit, "a read and two writes", func() error {
 			return errors.Join(at(read)(), os.WriteFile(m.path("written"), []byte("whole"), 0o644), os.WriteFile(m.path("new"), []byte("whole"), 0o644))
 		})
 	})
