@@ -1,6 +1,7 @@
 """What a user learns about a Pod that does not run, from Python, the MountBinding and the CLI."""
 
 import subprocess
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import yaml
@@ -8,7 +9,7 @@ from cluster import NAMESPACE, REPOSITORY, Cluster, Json, required, until
 from test_client import add_claim
 
 from node_mounts import Claim, Client, Empty, MountError, MountStatus, Status
-from node_mounts._pods import MAX_QUOTE, pod_problem
+from node_mounts._pods import MAX_QUOTE, pod_problem, recent_loss
 
 CASES = yaml.safe_load((REPOSITORY / "internal/k8s/podinfo/testdata/problems.yaml").read_text())
 CRASH_LOOP, *_, EVICTED = (case for case in CASES if case.get("lasting"))
@@ -38,6 +39,14 @@ def test_only_the_launchers_last_error_is_quoted() -> None:
     assert problem("error: SECRET\nerror: no\x1b key\nhint: add one\n").endswith("status 2 (no key); add one")
     assert "SECRET" not in problem("sandboxd-token:SECRET")
     assert len(problem("error: " + "x" * 4000)) < 2 * MAX_QUOTE
+
+
+@pytest.mark.parametrize(("restarts", "hours_ago", "is_lost"), [(1, 0, True), (1, 1, False), (0, 0, False)])
+def test_a_recent_restart_is_reported_without_a_last_state(restarts: int, hours_ago: int, is_lost: bool) -> None:
+    started = datetime.now(UTC) - timedelta(hours=hours_ago)
+    container = {"name": "main", "restartCount": restarts, "state": {"running": {"startedAt": started.isoformat()}}}
+    loss = recent_loss(pod_with({"containerStatuses": [container]}))
+    assert ("the container main has restarted" in str(loss)) == is_lost
 
 
 @pytest.mark.parametrize(

@@ -118,6 +118,11 @@ def recent_loss(pod: Json, delay: float = 0) -> Problem | None:
         end = container["state"].get("terminated") or container.get("lastState", {}).get("terminated", {})
         if end.get("finishedAt") and datetime.fromisoformat(end["finishedAt"]) > earliest:
             return _exit_problem(pod, container, end)
+        # lastState is empty if kubelet's garbage collector has removed the previous container during the restart.
+        lacks_last_state = container.get("restartCount", 0) > 0 and not end
+        started = container["state"].get("running", {}).get("startedAt")
+        if lacks_last_state and started and datetime.fromisoformat(started) > earliest:
+            return Problem(f"the container {container['name']} has restarted", "check its memory limit and its probes")
     return None
 
 
