@@ -17,7 +17,9 @@ store:
     requests: {cpu: 50m, memory: 256Mi}
     limits: {memory: 512Mi}
 
-controller:
+controller:                         # these values apply to both controllers
+  replicas: 2
+  nodeSelector: {}                  # nodes without sandboxes, such as {eks.amazonaws.com/nodegroup: system}
   retention: 168h                   # how long files outlive `kubectl delete`; the CLI and Python purge at once by default
   labels:                           # only agent-sandbox may link a Pod to a SandboxClaim, and so to its mounts
     agents.x-k8s.io/claim-uid: ["system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"]
