@@ -215,9 +215,17 @@ func killedDuringRestore(t *testing.T, c twoNodes, heirs tenants) {
 	}
 }
 
+// rebootBeforeSave reboots the node after the last write of both Pods. One is still running, and the other has exited.
 func rebootBeforeSave(t *testing.T, c twoNodes, heirs tenants) {
 	tasks := c.startTasks(t, "rebooted", heirs, nil)
-	endTasks(t, tasks, deleteTasks(t, tasks), func([]*hang) { must(t, c.second.Reboot(within(t, 3*time.Minute))) })
+	running, exited := tasks[0], tasks[1]
+	endTasks(t, tasks, func() {
+		running.deleteAndLinger(t)
+		c.first.mustKubectl(t, "delete", "pod", "--wait=false", exited.pod.Name)
+	}, func([]*hang) {
+		exited.wantTerminating(t)
+		must(t, c.second.Reboot(within(t, 3*time.Minute)))
+	})
 }
 
 // lostNodeReturns takes one workspace over as the guide does, and the other by the node's taint.

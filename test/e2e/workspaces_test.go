@@ -198,8 +198,9 @@ func (k task) hangStore(t *testing.T) *hang {
 	return k.first.store.hang(t, packs)
 }
 
-// endTasks calls end while the store hangs, and during once the final saves have begun. It then checks that the Pods
-// go, and that their heirs continue.
+// endTasks calls end while the store hangs, and during once a save of each task is blocked. That can be before the
+// task gets SIGTERM, because a Pod's deletion starts a save. It then checks that the Pods go, and that their heirs
+// continue.
 func endTasks(t *testing.T, tasks []task, end func(), during func(hangs []*hang)) {
 	t.Helper()
 	var hangs []*hang
