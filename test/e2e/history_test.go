@@ -401,15 +401,18 @@ node-mounts revoke own fork --wait
 node-mounts delete workspace attempt
 node-mounts unpin mine $number
 node-mounts drop-history mine`)
-	for _, command := range []string{
-		"save story --note stolen", "rewind story 1", "drop-history story --before 1",
-		"fork story own --checkpoint 1 --target stolen", "pin story 1",
+	for command, refusal := range map[string]string{
+		"save story --note stolen":                      "belongs to a service",
+		"rewind story 1":                                "belongs to a service",
+		"drop-history story --before 1":                 "belongs to a service",
+		"pin story 1":                                   "belongs to a service",
+		"fork story own --checkpoint 1 --target stolen": "without the verb delegate on the MountPolicy assistants",
 	} {
 		out, err := user.run(t, "node-mounts "+command+" --user ada --policy assistants", "")
 		if err == nil {
 			t.Errorf("%s has succeeded", command)
 		}
-		wantMatch(t, out, "belongs to a service|PolicyDenied")
+		wantMatch(t, out, refusal)
 	}
 	s.python(t, `
 with pytest.raises(Exception, match="belongs to another user"):
