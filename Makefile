@@ -518,7 +518,7 @@ $(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(HARBOR) $(MINIO) $(NODEJS
 
 # A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
 # .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides sandboxes gvisor service copies volumes workspaces roots tenants upgrade race release
+SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides sandboxes gvisor service copies volumes workspaces history roots tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
 # At full size, a test on real nodes needs the machine to itself.
 SOAK_ENV    = E2E_JOBS=1

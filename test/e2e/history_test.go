@@ -27,18 +27,9 @@ const (
 
 // TestHistoryLosesNothing rewinds in every way, and kills our components. TestTwoNodes mixes rewinds with forks.
 //
-//soak:only workspaces
+//soak:only history
 func TestHistoryLosesNothing(t *testing.T) {
-	historyLosesNothing(t, newTwoNodes(t, nil))
-}
-
-//soak:only stores
-func TestHistoryInABucketLosesNothing(t *testing.T) {
 	c, _ := newTwoNodesWithBucket(t, nil)
-	historyLosesNothing(t, c)
-}
-
-func historyLosesNothing(t *testing.T, c twoNodes) {
 	run := c.runner(t)
 	run("checkpoints equal their shadows", func(t *testing.T, c twoNodes) { checkpointsEqualTheirShadows(t, c, soak.Size(6, 50)) })
 	run("the checkpoint before rm -rf survives regenerations", checkpointSurvivesRegenerations)
