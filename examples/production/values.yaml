@@ -20,7 +20,7 @@ store:
 controller:                         # these values apply to both controllers
   replicas: 2
   nodeSelector: {}                  # nodes without sandboxes, such as {eks.amazonaws.com/nodegroup: system}
-  retention: 168h                   # how long files outlive `kubectl delete`; the CLI and Python purge at once by default
+  retention: 168h                   # how long a workspace's files are kept after `kubectl delete`
   labels:                           # only agent-sandbox may link a Pod to a SandboxClaim, and so to its mounts
     agents.x-k8s.io/claim-uid: ["system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"]
   resources:                        # enough for 100,000 idle workspaces
