@@ -187,5 +187,5 @@ func (u releaseUser) startsRootProgram(t *testing.T, arch string) {
 		t.Errorf("%s was not built for %s:\n%s", program, arch, built)
 	}
 	u.wantVersion(t, inImage+program+" --version")
-	u.run(t, "test -L "+dir+"/usr")
+	u.run(t, "test -d "+dir+grant.DefaultMountPath)
 }
