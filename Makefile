@@ -563,7 +563,7 @@ soak-buckets: SOAK_FLAGS = -parallel 4
 soak-bucket-checker: SOAK_FLAGS = -parallel 5
 
 # The last release before this commit or, until there is one, a fixed commit.
-UPGRADE_FROM ?= $(or $(shell git describe --tags --abbrev=0 --match 'v[0-9]*' --exclude '*-*' HEAD^ 2>/dev/null),51b31a2d)
+UPGRADE_FROM ?= $(or $(shell git describe --tags --abbrev=0 --match 'v[0-9]*' --exclude '*-*' HEAD^ 2>/dev/null),1553ea01)
 
 soak-upgrade: ## upgrade two busy nodes from the last release, and roll back (root; UPGRADE_FROM=REVISION)
 soak-upgrade: SOAK_ENV = NODE_MOUNTS_PREVIOUS=$$(tools/previous-version $(UPGRADE_FROM) $(CACHE))
