@@ -205,15 +205,15 @@ func (s *shared) addMount(ctx context.Context, pod *corev1.Pod, spec mountSpec, 
 }
 
 // collect returns the specs of a Pod's objects, and adds the rest of what they ask for to desired.
-func (s *shared) collect(pod *corev1.Pod, objects []v1alpha1.MountBinding, desired *desiredState) (specs []mountSpec) {
+func (s *shared) collect(pod *corev1.Pod, objects []*v1alpha1.MountBinding, desired *desiredState) (specs []mountSpec) {
 	asked := map[string]int{}        // the number of mounts, by user
 	targets := map[string][]string{} // by the origin of their entries
 	for _, m := range s.grantOf(pod).Mounts {
 		asked[m.User]++
 		targets[m.UID] = append(targets[m.UID], m.Target)
 	}
-	for i := range objects {
-		o := desired.withinAuthorLimit(&objects[i], targets[objects[i].Origin()], asked)
+	for _, object := range objects {
+		o := desired.withinAuthorLimit(object, targets[object.Origin()], asked)
 		if o == nil {
 			continue
 		}

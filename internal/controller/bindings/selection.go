@@ -232,14 +232,18 @@ func (s *shared) podsFor(ctx context.Context, o *v1alpha1.MountBinding) ([]corev
 }
 
 // objectsFor returns the objects that select a Pod, oldest first.
-func (s *shared) objectsFor(ctx context.Context, pod *corev1.Pod) (objects []v1alpha1.MountBinding, err error) {
+func (s *shared) objectsFor(ctx context.Context, pod *corev1.Pod) (objects []*v1alpha1.MountBinding, err error) {
 	collect := func(options ...client.ListOption) {
 		var list v1alpha1.MountBindingList
 		options = append(options, client.InNamespace(pod.Namespace), readOnly)
 		if listErr := s.client.List(ctx, &list, options...); listErr != nil {
 			err = errors.Join(err, fmt.Errorf("listing MountBindings: %w", listErr))
 		}
-		objects = append(objects, slices.DeleteFunc(list.Items, func(o v1alpha1.MountBinding) bool { return !s.selects(&o, pod) })...)
+		for i := range list.Items {
+			if o := &list.Items[i]; s.selects(o, pod) {
+				objects = append(objects, o)
+			}
+		}
 	}
 	if len(pod.Labels) > maxIndexedLabels {
 		collect()
@@ -248,10 +252,10 @@ func (s *shared) objectsFor(ctx context.Context, pod *corev1.Pod) (objects []v1a
 			collect(client.MatchingFields{objectsBySelector: key})
 		}
 	}
-	slices.SortFunc(objects, func(a, b v1alpha1.MountBinding) int {
+	slices.SortFunc(objects, func(a, b *v1alpha1.MountBinding) int {
 		return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp.Time), strings.Compare(a.Name, b.Name))
 	})
-	return slices.CompactFunc(objects, func(a, b v1alpha1.MountBinding) bool { return a.UID == b.UID }), err
+	return slices.CompactFunc(objects, func(a, b *v1alpha1.MountBinding) bool { return a.UID == b.UID }), err
 }
 
 // selectorKeysOf returns every key of objectsBySelector under which an object that selects pod may be.
@@ -296,8 +300,8 @@ func (s *shared) mapObjects(ctx context.Context, mapObject handler.MapFunc, filt
 func (s *shared) mapPodToObjects(ctx context.Context, pod client.Object) []ctrl.Request {
 	requests := s.mapObjects(ctx, mapToSelf, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByStatusPod: pod.GetName()})
 	objects, _ := s.objectsFor(ctx, pod.(*corev1.Pod)) // reads only the cache
-	for i := range objects {
-		requests = append(requests, requestFor(&objects[i]))
+	for _, o := range objects {
+		requests = append(requests, requestFor(o))
 	}
 	return requests
 }

@@ -157,7 +157,7 @@ func TestManyPodsAreServedDuringAFloodOfObjects(t *testing.T) {
 		creating.Go(func() error { return api.Create(c.Context(), o) })
 	}
 	c.must(creating.Wait())
-	t.Setenv("GOMEMLIMIT", "192MiB")                  // as in the chart
+	t.Setenv("GOMEMLIMIT", "192MiB")                  // the chart's value for a limit of 256Mi
 	t.Setenv("KUBE_FEATURE_WatchListClient", "false") // as on Kubernetes 1.30
 	began, is := time.Now(), startController(t, s, rights...)
 	o := c.mountsWith(ada, "ada", v1alpha1.PodSelector{Name: adas.Name, UID: adas.UID}, home("home"))
