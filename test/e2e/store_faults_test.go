@@ -53,6 +53,7 @@ func proxyKilledDuringSave(t *testing.T, c twoNodes, heirs tenants) {
 	tasks := c.startTasks(t, "proxy-killed", heirs, nil)
 	agent := c.second.agentPod(within(t, time.Minute), t)
 	endTasks(t, tasks, deleteTasks(t, tasks), func(hangs []*hang) {
+		stayTerminating(t, tasks)(hangs) // so that the last writes precede the fault
 		awaitRetries(t, hangs, func() {
 			_, err := c.second.Run(within(t, time.Minute), "kill", "-KILL", c.second.processOf(t, agent, proxyContainer))
 			must(t, err)

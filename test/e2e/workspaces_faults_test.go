@@ -193,6 +193,7 @@ func (c twoNodes) killComponents(t *testing.T, on *cowWorld) {
 func killedDuringSave(t *testing.T, c twoNodes, heirs tenants) {
 	tasks := c.startTasks(t, "killed-saving", heirs, nil)
 	endTasks(t, tasks, deleteTasks(t, tasks), func(hangs []*hang) {
+		stayTerminating(t, tasks)(hangs) // so that the last writes precede the fault
 		awaitRetries(t, hangs, func() { c.killComponents(t, c.second) })
 		stayTerminating(t, tasks)(hangs)
 	})
