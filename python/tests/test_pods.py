@@ -10,6 +10,7 @@ from test_client import add_claim
 
 from node_mounts import Claim, Client, Empty, MountError, MountStatus, Status
 from node_mounts._pods import MAX_QUOTE, pod_problem, recent_loss
+from node_mounts.sandboxes._failures import has_lost_container
 
 CASES = yaml.safe_load((REPOSITORY / "internal/k8s/podinfo/testdata/problems.yaml").read_text())
 CRASH_LOOP, *_, EVICTED = (case for case in CASES if case.get("lasting"))
@@ -47,6 +48,35 @@ def test_a_recent_restart_is_reported_without_a_last_state(restarts: int, hours_
     container = {"name": "main", "restartCount": restarts, "state": {"running": {"startedAt": started.isoformat()}}}
     loss = recent_loss(pod_with({"containerStatuses": [container]}))
     assert ("the container main has restarted" in str(loss)) == is_lost
+
+
+EARLIER, PROCESS_START, LATER, FUTURE = (f"{year}-01-01T00:00:00Z" for year in (2020, 2021, 2022, 9999))
+RUNNING = {"running": {"startedAt": EARLIER}}
+
+
+def sandbox_pod(container_id: str, state: Json, phase: str = "Running", **metadata: str) -> Json:
+    container = {"name": "main", "containerID": container_id, "state": state}
+    return pod_with({"phase": phase, "containerStatuses": [container]}) | {"metadata": {"uid": "first"} | metadata}
+
+
+@pytest.mark.parametrize(
+    ("pod", "is_lost"),
+    [
+        pytest.param(sandbox_pod("a", RUNNING), False, id="unchanged"),
+        pytest.param(sandbox_pod("a", {"running": {"startedAt": LATER}}), False, id="the node's clock is ahead"),
+        pytest.param(sandbox_pod("b", RUNNING), False, id="restarted before the process"),
+        pytest.param(sandbox_pod("a", {"terminated": {"finishedAt": EARLIER}}), False, id="outdated status"),
+        pytest.param(sandbox_pod("a", RUNNING, deletionTimestamp=FUTURE), False, id="in the grace period"),
+        pytest.param(sandbox_pod("a", RUNNING, deletionTimestamp=LATER), True, id="evicted from a lost node"),
+        pytest.param(sandbox_pod("b", {"running": {"startedAt": LATER}}), True, id="restarted"),
+        pytest.param(sandbox_pod("a", {"terminated": {"finishedAt": LATER}}), True, id="exited"),
+        pytest.param(sandbox_pod("a", {"terminated": {"finishedAt": None}}, "Failed"), True, id="evicted by kubelet"),
+        pytest.param(sandbox_pod("b", RUNNING, uid="second"), True, id="replaced"),
+        pytest.param({}, True, id="deleted"),
+    ],
+)
+def test_a_process_counts_as_lost_only_if_its_container_has_ended(pod: Json, is_lost: bool) -> None:
+    assert has_lost_container(pod, sandbox_pod("a", RUNNING), datetime.fromisoformat(PROCESS_START)) == is_lost
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from ..aio import AsyncClient
 from ._claims import END_TIMEOUT, Claims
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
-from ._runtime import Environment, Runtime, command_flags
+from ._runtime import ContainerMonitor, Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
 
@@ -65,8 +65,10 @@ class _Process(AsyncProcessHandle):
         vars(self).update(vars(started))
         self._commands = commands  # which keeps the connection open
         self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+        self._monitor = ContainerMonitor(commands._runtime)
 
     async def events(self) -> AsyncIterator[ProcessEvent]:
+        stop_monitor = self._monitor.on_loss(self.close)
         try:
             async for event in super().events():
                 if event.type == "exit":
@@ -76,7 +78,16 @@ class _Process(AsyncProcessHandle):
         except RuntimeError as error:
             self._release()
             await self._commands._runtime.raise_if_interrupted(error)
+            await self._monitor.raise_if_lost()
             raise
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task and not task.cancelling():  # gRPC raises the same error if the stream or its channel is closed
+                self._release()
+                await self._monitor.raise_if_lost()
+            raise
+        finally:
+            stop_monitor()
 
     async def close(self) -> None:
         self._release()

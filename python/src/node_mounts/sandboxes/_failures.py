@@ -6,6 +6,7 @@ import time
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
 from http import HTTPStatus
 from http.client import responses
 from typing import Any
@@ -21,7 +22,7 @@ from .._scope import get_claim
 from .._types import Claim, Json
 from ._request import is_copy
 from ._sdk import result_of
-from ._session import Session, instance_of
+from ._session import Session, instance_of, sandboxd_status
 
 # How long an interrupted command waits for kubelet to report the cause.
 REPORT_TIMEOUT = 5
@@ -149,6 +150,24 @@ async def explain_timeout(session: Session, pod_before: Json, seconds: float) ->
             return await interruption(session, pod_uid, seconds)
     message = f"the command has timed out after {seconds:g} seconds"
     return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
+
+
+def has_lost_container(pod: Json, pod_before: Json, since: datetime) -> bool:
+    """Reports whether the container in which a process started at `since` has ended. `pod` is empty if there is none.
+
+    Both the container's ID and its times must show that, because `pod_before` can be outdated, and clocks can differ.
+    """
+    if not pod or pod["metadata"]["uid"] != pod_before["metadata"]["uid"]:
+        return True
+    if end_of_grace_period := pod["metadata"].get("deletionTimestamp"):  # a lost node never updates the status
+        return datetime.fromisoformat(end_of_grace_period) < datetime.now(UTC)
+    if instance_of(pod) and instance_of(pod) == instance_of(pod_before):
+        return False
+    status = sandboxd_status(pod)
+    states = [*status.get("state", {}).values(), *status.get("lastState", {}).values()]
+    changes = [state.get("finishedAt") or state.get("startedAt") for state in states]
+    has_changed = any(datetime.fromisoformat(change) > since for change in changes if change)
+    return has_changed or pod["status"]["phase"] in ("Failed", "Succeeded")
 
 
 def warn_of_lost_copies(entries: Entries) -> None:

@@ -6,6 +6,8 @@ import shlex
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 import grpc
@@ -15,7 +17,7 @@ from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL, SANDBOXES
-from .._errors import NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
+from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
 from .._mounts import ROOT_TARGET
 from .._reasons import Reason
 from .._types import Claim, Json
@@ -23,6 +25,7 @@ from .._workspaces import warn_of_problems
 from ._failures import (
     check_exit,
     explain_timeout,
+    has_lost_container,
     interruption,
     raise_if_pod_fails,
     warn_if_killed,
@@ -42,6 +45,8 @@ PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
 PREPARE_TIMEOUT = 60
 # The first retry of a command is quick, because under gVisor a container enters its root just after the mount is ready.
 FIRST_RETRY_INTERVAL = 0.02
+# How often a reader of a process's output checks that its container still runs, in seconds.
+LOSS_CHECK_INTERVAL = 10
 # The exit status of node-mounts-sandbox for an argument that it refuses.
 USAGE_ERROR = 2
 
@@ -306,3 +311,39 @@ class Runtime:
         check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo {marker} >&2; exit 1; }}'
         run = f'exec "${PROGRAM_VARIABLE}" runtime run {shlex.join(arguments)}'
         return f"{check}; {run}", env | {COMMAND_VARIABLE: command}
+
+
+class ContainerMonitor:
+    """Detects the loss of the container of a process that has just started.
+
+    A lost node closes no connection, and neither does gVisor when it is killed for lack of memory. The stream of a
+    process has no timeout, so its reader would wait forever.
+    """
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._pod = runtime._pod
+        self._started = datetime.now(UTC)
+        self._is_lost = False
+
+    def on_loss(self, close: Callable[[], Any]) -> Callable[[], object]:
+        """Calls `close` in the background once the container is lost. Call the result to stop checking."""
+
+        async def close_if_lost() -> bool:
+            if await self._check():
+                await result_of(close())
+            return not self._is_lost
+
+        return self._runtime.session.repeat(LOSS_CHECK_INTERVAL, close_if_lost)
+
+    async def raise_if_lost(self) -> None:
+        if self._is_lost or await self._check():
+            self._runtime._is_connected = False
+            age = (datetime.now(UTC) - self._started).total_seconds()
+            raise await interruption(self._runtime.session, self._pod["metadata"]["uid"], age)
+
+    async def _check(self) -> bool:
+        with suppress(ApiError):  # an outage of the API server must not end the process
+            pod = await self._runtime.session.read_pod(0)
+            self._is_lost = has_lost_container(pod, self._pod, self._started)
+        return self._is_lost

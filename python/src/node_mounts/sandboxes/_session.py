@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from .._api import CLAIMS, WORKSPACES, Api, unless_not_found
+from .._api import CLAIMS, WORKSPACES, Api, Repeated, unless_not_found
 from .._bindings import Binding, Entries, without_template
 from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
 from .._export import Export
@@ -66,14 +66,19 @@ def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, works
     raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")
 
 
-def instance_of(pod: Json) -> str | None:
-    """Identifies the running container of sandboxd, which is the first unless another one names its port."""
+def sandboxd_status(pod: Json) -> Json:
+    """Returns the status of sandboxd's container, which is the first unless another one names its port, or {}."""
     containers = pod["spec"]["containers"]
     serving = [c for c in containers if any(port.get("name") == "sandboxd-grpc" for port in c.get("ports", ()))]
     name = (serving or containers)[0]["name"]
-    for status in pod["status"].get("containerStatuses", ()):
-        if status["name"] == name and "running" in status["state"] and "deletionTimestamp" not in pod["metadata"]:
-            return digest(status["containerID"])
+    return next((status for status in pod["status"].get("containerStatuses", ()) if status["name"] == name), {})
+
+
+def instance_of(pod: Json) -> str | None:
+    """Identifies the running container of sandboxd."""
+    status = sandboxd_status(pod)
+    if "running" in status.get("state", {}) and "deletionTimestamp" not in pod["metadata"]:
+        return digest(status["containerID"])
     return None
 
 
@@ -297,6 +302,9 @@ class Session:
 
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
+
+    def repeat(self, seconds: float, work: Repeated) -> Callable[[], object]:
+        return self._call(0).api.transport.repeat(seconds, work)
 
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
         check_mounts(mounts)

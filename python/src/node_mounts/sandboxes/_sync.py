@@ -15,7 +15,7 @@ from .._workspaces import log_progress
 from ._claims import END_TIMEOUT, Claims
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
-from ._runtime import Environment, Runtime, command_flags
+from ._runtime import ContainerMonitor, Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
 
@@ -58,8 +58,10 @@ class _Process(ProcessHandle):
         vars(self).update(vars(started))
         self._commands = commands  # which keeps the connection open
         self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+        self._monitor = ContainerMonitor(commands._runtime)
 
     def events(self) -> Iterator[ProcessEvent]:
+        stop_monitor = self._monitor.on_loss(self.close)
         try:
             for event in super().events():
                 if event.type == "exit":
@@ -69,7 +71,10 @@ class _Process(ProcessHandle):
         except RuntimeError as error:
             self._release()
             run_blocking(self._commands._runtime.raise_if_interrupted(error))
+            run_blocking(self._monitor.raise_if_lost())
             raise
+        finally:
+            stop_monitor()
 
     def close(self) -> None:
         self._release()

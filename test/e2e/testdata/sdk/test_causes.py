@@ -1,5 +1,6 @@
 """Provokes the ordinary failures of a sandbox, and reads what its user gets."""
 
+import asyncio
 import json
 import os
 import re
@@ -12,7 +13,7 @@ import pytest
 from kubernetes import config
 from lab import NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
 from node_mounts import Client, Empty, NodeMountsError
-from node_mounts.sandboxes import SandboxClient
+from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 from roots import applied, cold_pool, image, pod_template, start_daemon
 
 
@@ -144,6 +145,27 @@ def test_the_memory_limit_is_named(sandboxes, caplog):
         print(report)
         assert "memory limit" in report
         output(sandbox, "true", timeout=180)
+
+
+@pytest.mark.skipif("gvisor" not in POOL, reason="only gVisor leaves its connections open when it is killed")
+def test_the_memory_limit_ends_the_streams_of_both_clients(sandboxes):
+    async def read_async(process):
+        return [event async for event in process.events()]
+
+    async def main(sandbox):
+        async with AsyncSandboxClient(**OPTIONS) as client:
+            twin = await client.get_sandbox(sandbox.claim_name)
+            bystander = await twin.commands.start("sleep 1000")
+            with sandbox.commands.start("sleep 1; dd if=/dev/zero of=/dev/null bs=512M count=1") as culprit:
+                for reader in (asyncio.to_thread(list, culprit.events()), read_async(bystander)):
+                    with fails("CommandInterrupted", "memory limit"):
+                        await asyncio.wait_for(reader, 180)
+
+    with changed_pool(lambda _, c: c["resources"]["limits"].update(memory="128Mi")) as pool:
+        sandbox = sandboxes.create_sandbox(pool)
+        asyncio.run(main(sandbox))
+        # The earlier restart does not end a later process.
+        assert [event.exit_code for event in sandbox.commands.start("sleep 12", timeout=180).events()] == [0]
 
 
 def test_an_eviction_by_kubelet_is_named(sandboxes, ada):
