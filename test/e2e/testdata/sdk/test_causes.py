@@ -160,12 +160,11 @@ def test_the_memory_limit_ends_the_streams_of_both_clients(sandboxes):
                 for reader in (asyncio.to_thread(list, culprit.events()), read_async(bystander)):
                     with fails("CommandInterrupted", "memory limit"):
                         await asyncio.wait_for(reader, 180)
+            # The earlier restart does not end a later process.
+            assert [event.exit_code for event in sandbox.commands.start("sleep 12", timeout=180).events()] == [0]
 
     with changed_pool(lambda _, c: c["resources"]["limits"].update(memory="128Mi")) as pool:
-        sandbox = sandboxes.create_sandbox(pool)
-        asyncio.run(main(sandbox))
-        # The earlier restart does not end a later process.
-        assert [event.exit_code for event in sandbox.commands.start("sleep 12", timeout=180).events()] == [0]
+        asyncio.run(main(sandboxes.create_sandbox(pool)))
 
 
 def test_an_eviction_by_kubelet_is_named(sandboxes, ada):
