@@ -76,7 +76,7 @@ def test_a_root_survives_a_restart_of_the_container_and_an_eviction(sandboxes, a
     sandbox = create(sandboxes, ada, root_of())
     pod = sandbox.get_pod_name()
     output(sandbox, "echo work >file; mv /etc /old-etc")
-    with pytest.raises(RuntimeError):
+    with pytest.raises(NodeMountsError, match="CommandInterrupted"):
         sandbox.commands.run("killall -9 sandboxd; sleep 100")
     until(lambda: restarts(pod) == 1)
     assert output(sandbox, "cat file; grep -c db.test /etc/hosts; test ! -e /etc/passwd", timeout=180) == "work\n1"
