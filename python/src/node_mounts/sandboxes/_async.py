@@ -17,7 +17,7 @@ from ..aio import AsyncClient
 from ._claims import END_TIMEOUT, Claims
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
-from ._runtime import ContainerMonitor, Environment, Runtime, command_flags
+from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
 
@@ -65,7 +65,7 @@ class _Process(AsyncProcessHandle):
         vars(self).update(vars(started))
         self._commands = commands  # which keeps the connection open
         self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
-        self._monitor = ContainerMonitor(commands._runtime)
+        self._monitor = commands._runtime.monitor_container()
 
     async def events(self) -> AsyncIterator[ProcessEvent]:
         stop_monitor = self._monitor.on_loss(self.close)

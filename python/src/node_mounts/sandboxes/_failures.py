@@ -6,7 +6,7 @@ import time
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
 from http.client import responses
 from typing import Any
@@ -141,13 +141,12 @@ async def explain_timeout(session: Session, pod_before: Json, seconds: float) ->
 
     A lost node closes no connection, and neither does gVisor when it is killed for lack of memory.
     """
-    pod_uid = pod_before["metadata"]["uid"]
+    started = datetime.now(UTC) - timedelta(seconds=seconds)
     with suppress(ApiError):
         pod = await session.read_pod(0)
-        if not pod or pod["metadata"]["uid"] != pod_uid or "deletionTimestamp" in pod["metadata"]:
-            return await interruption(session, pod_uid)
-        if instance_of(pod) != instance_of(pod_before) and recent_loss(pod, seconds):
-            return await interruption(session, pod_uid, seconds)
+        is_terminating = "deletionTimestamp" in pod.get("metadata", {})
+        if is_terminating or has_lost_container(pod, pod_before, started):
+            return await interruption(session, pod_before["metadata"]["uid"], seconds)
     message = f"the command has timed out after {seconds:g} seconds"
     return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
 

@@ -233,6 +233,14 @@ class Runtime:
         if never_connected:
             raise _NotStartedError(details) from error
 
+    def monitor_container(self) -> "ContainerMonitor":
+        """Returns a monitor for the process that `start` has just started."""
+        return ContainerMonitor(self, self._pod)
+
+    def mark_disconnected(self) -> None:
+        """Makes the next command look up the sandbox's Pod and its token again."""
+        self._is_connected = False
+
     async def check_exit(self, exit_code: int | None) -> None:
         await check_exit(self.session, self._pod_uid, exit_code)
 
@@ -320,9 +328,9 @@ class ContainerMonitor:
     process has no timeout, so its reader would wait forever.
     """
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, pod: Json) -> None:
         self._runtime = runtime
-        self._pod = runtime._pod
+        self._pod = pod
         self._started = datetime.now(UTC)
         self._is_lost = False
 
@@ -338,7 +346,7 @@ class ContainerMonitor:
 
     async def raise_if_lost(self) -> None:
         if self._is_lost or await self._check():
-            self._runtime._is_connected = False
+            self._runtime.mark_disconnected()
             age = (datetime.now(UTC) - self._started).total_seconds()
             raise await interruption(self._runtime.session, self._pod["metadata"]["uid"], age)
 

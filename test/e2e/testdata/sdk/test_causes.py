@@ -14,6 +14,7 @@ from kubernetes import config
 from lab import NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
 from node_mounts import Client, Empty, NodeMountsError
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
+from node_mounts.sandboxes._runtime import LOSS_CHECK_INTERVAL
 from roots import applied, cold_pool, image, pod_template, start_daemon
 
 
@@ -161,7 +162,8 @@ def test_the_memory_limit_ends_the_streams_of_both_clients(sandboxes):
                     with fails("CommandInterrupted", "memory limit"):
                         await asyncio.wait_for(reader, 180)
             # The earlier restart does not end a later process.
-            assert [event.exit_code for event in sandbox.commands.start("sleep 12", timeout=180).events()] == [0]
+            later = sandbox.commands.start(f"sleep {LOSS_CHECK_INTERVAL + 2}", timeout=180)
+            assert [event.exit_code for event in later.events()] == [0]
 
     with changed_pool(lambda _, c: c["resources"]["limits"].update(memory="128Mi")) as pool:
         asyncio.run(main(sandboxes.create_sandbox(pool)))
