@@ -43,6 +43,12 @@ func TakeTurns(o controller.Options, cache client.Reader, example client.Object)
 		_ = cache.Get(context.Background(), req.NamespacedName, found, client.UnsafeDisableDeepCopy) // deleted objects share a turn
 		return Of(found).UserName()
 	}
+	return TakeTurnsBy(o, userOf)
+}
+
+// TakeTurnsBy returns options with a fair queue whose requests belong to the users that userOf names. The queue calls
+// userOf under its lock, so userOf must not block.
+func TakeTurnsBy(o controller.Options, userOf func(reconcile.Request) string) controller.Options {
 	o.NewQueue = func(name string, limiter workqueue.TypedRateLimiter[reconcile.Request]) workqueue.TypedRateLimitingInterface[reconcile.Request] {
 		return NewFairQueue(name, limiter, userOf)
 	}

@@ -49,6 +49,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
@@ -181,9 +182,37 @@ func controllerOptions(workers int) controller.Options {
 	}
 }
 
+// podOptions returns the options of a reconciler whose requests are Pods. Users take turns, because one event can queue
+// all Pods of a user, and another user's revocation must not wait for them.
+func (s *shared) podOptions() controller.Options {
+	return access.TakeTurnsBy(controllerOptions(podWorkers), s.userOfPod)
+}
+
+// userOfPod returns the ID of the user whose turn a Pod takes, or "" if the Pod has no user. It reads only the cache.
+func (s *shared) userOfPod(req ctrl.Request) string {
+	ctx := context.Background()
+	var pod corev1.Pod
+	if err := s.client.Get(ctx, req.NamespacedName, &pod, readOnly); err != nil {
+		return ""
+	}
+	// The grant still names the user after their MountBinding has been deleted.
+	for _, m := range s.managedMounts(&pod) {
+		if isNamedUser(m.User) {
+			return m.User
+		}
+	}
+	objects, _ := s.objectsFor(ctx, &pod) // the reconcile reports the error
+	for _, o := range objects {
+		if o.Spec.UserName() != "" {
+			return o.Spec.UserID()
+		}
+	}
+	return ""
+}
+
 // reconcilePods returns the builder of a reconciler that gets a Pod whenever its desired state may have changed.
 func (s *shared) reconcilePods(mgr ctrl.Manager, name string, t *trigger) *builder.Builder {
-	b := ctrl.NewControllerManagedBy(mgr).Named(name).WithOptions(controllerOptions(podWorkers)).
+	b := ctrl.NewControllerManagedBy(mgr).Named(name).WithOptions(s.podOptions()).
 		WatchesRawSource(t.source(&handler.EnqueueRequestForObject{}))
 	s.Pods.Watch(b, &handler.EnqueueRequestForObject{})
 	s.Bindings.Watch(b, enqueue(s.mapObjectToPods), ignoreStatusUpdates())

@@ -63,10 +63,15 @@ func (d *desiredState) withinAuthorLimit(o *v1alpha1.MountBinding, targets []str
 // status, and the unmounted copies would not count until the agent reports again.
 type charges map[string]map[string]int64
 
+// isNamedUser reports whether a user ID is that of an author or of a service's user. A MountBinding may have neither.
+func isNamedUser(id string) bool {
+	anonymous := v1alpha1.Access{}.UserID()
+	return id != "" && id != anonymous
+}
+
 // raise makes the charge for a copy at least bytes. A copy without a user is not charged.
 func (c charges) raise(user, key string, bytes int64) {
-	anonymous := v1alpha1.Access{}.UserID()
-	if user == "" || user == anonymous {
+	if !isNamedUser(user) {
 		return
 	}
 	if c[user] == nil {
@@ -217,17 +222,18 @@ type reservationKey struct {
 }
 
 // diskElsewhere returns the bytes that are charged to a user, or reserved, in the other Pods of a Pod's namespace.
+// It reads the user's Pods without the lock, which all users share. reserve repeats the sum under the lock.
 func (s *shared) diskElsewhere(ctx context.Context, pod client.ObjectKey, user string) int64 {
 	s.reservations.mu.Lock()
-	defer s.reservations.mu.Unlock()
-	return s.diskElsewhereLocked(ctx, pod, user)
+	reserved := s.reservedLocked(ctx, pod.Namespace, user)
+	s.reservations.mu.Unlock()
+	return s.sumOtherPods(ctx, pod, user, reserved)
 }
 
-// diskElsewhereLocked returns the bytes that are charged to or reserved for a user in the namespace's other Pods, and
-// drops ended reservations. The caller holds s.reservations.mu.
-func (s *shared) diskElsewhereLocked(ctx context.Context, pod client.ObjectKey, user string) (bytes int64) {
+// reservedLocked returns the bytes that are reserved for a user in a namespace, by the Pod's name, and drops ended
+// reservations. The caller holds s.reservations.mu.
+func (s *shared) reservedLocked(ctx context.Context, namespace, user string) map[string]int64 {
 	byName := map[string]int64{}
-	// The reservations come first, so that the Pods listed below have the charges of each one that has ended.
 	for key, reserved := range s.reservations.byPod {
 		var cached corev1.Pod
 		err := s.client.Get(ctx, key.pod, &cached, readOnly)
@@ -235,10 +241,17 @@ func (s *shared) diskElsewhereLocked(ctx context.Context, pod client.ObjectKey, 
 			delete(s.reservations.byPod, key)
 			continue
 		}
-		if key.user == user && key.pod.Namespace == pod.Namespace {
+		if key.user == user && key.pod.Namespace == namespace {
 			byName[key.pod.Name] = reserved
 		}
 	}
+	return byName
+}
+
+// sumOtherPods adds up a user's charges and reservations in the other Pods of a Pod's namespace. The reservations must
+// be read first, so that the Pods in the cache have the charges of each reservation that has ended.
+func (s *shared) sumOtherPods(ctx context.Context, pod client.ObjectKey, user string, reserved map[string]int64) (bytes int64) {
+	byName := maps.Clone(reserved)
 	pods, _ := s.findPods(ctx, pod.Namespace, podsByUser, user) // reads only the cache
 	for i := range pods {
 		recorded := s.recordedCharges(&pods[i]).total(user)
@@ -261,7 +274,8 @@ func (s *shared) reserve(ctx context.Context, pod *corev1.Pod, d desiredState) b
 	}
 	podKey := client.ObjectKeyFromObject(pod)
 	for user, room := range d.room {
-		if s.diskElsewhereLocked(ctx, podKey, user) > room {
+		reserved := s.reservedLocked(ctx, pod.Namespace, user)
+		if s.sumOtherPods(ctx, podKey, user, reserved) > room {
 			return false
 		}
 		key := reservationKey{podKey, pod.ResourceVersion, user}
