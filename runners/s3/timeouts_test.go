@@ -233,11 +233,10 @@ func TestALargeFileIsRenamedInShortRequests(t *testing.T) {
 	s, f := startFakeS3(t)
 	content := []byte(aperiodic(33 << 20))
 	f.put("export.tmp", content, "")
-	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), streamCache, cacheDir(t), shortTimeoutVariable+"=1")
+	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), streamCache, cacheDir(t))
 	f.intercept(func(w http.ResponseWriter, r *http.Request) {
 		if isCopy(r) && !r.URL.Query().Has("uploadId") {
-			<-r.Context().Done() // the whole object takes too long
-			return
+			t.Error("the whole object is copied in one request, which can take longer than the idle timeout")
 		}
 		f.serve(w, r)
 	})
