@@ -211,8 +211,9 @@ class Opening:
         if "volumeClaimTemplates" in claim["spec"]:
             message = f"these mounts need another Pod, which would delete the volumes of {self._request.name}"
             raise invalid_argument("mounts", message, remedy="Pass the mounts that it has, or terminate() it first.")
-        in_place = {target for binding in bindings for target in binding.entries if binding.is_in_place(target)}
-        warn_of_lost_copies({m.target: m.to_dict() for m in self._request.mounts if m.target in in_place})
+        for binding in bindings:
+            in_place = {target: entry for target, entry in binding.entries.items() if binding.is_in_place(target)}
+            warn_of_lost_copies(in_place)
         await self._delete(claim, same="uid")
 
     async def _adopt(self, session: Session) -> Session:

@@ -71,9 +71,9 @@ def test_suspend_keeps_the_copy_of_a_later_call(sandboxes, ada):
     assert output(new, "ls ../copy") == "work"
 
 
-def test_a_call_that_needs_another_pod_reports_the_lost_copy(sandboxes, ada):
-    sandboxes.create_sandbox(POOL, user=ada.name, mounts=[KEYS, COPY, ada.app])
-    with pytest.warns(WorkspaceWarning, match="ChangesLost: copy"):
+def test_a_call_that_needs_another_pod_reports_the_lost_copies(sandboxes, ada):
+    sandboxes.create_sandbox(POOL, user=ada.name, mounts=[KEYS, COPY, Empty("omitted", size="16Mi"), ada.app])
+    with pytest.warns(WorkspaceWarning, match="ChangesLost: copy"), pytest.warns(match="ChangesLost: omitted"):
         sandboxes.create_sandbox(POOL, user=ada.name, mounts=[COPY, ada.app])
 
 
