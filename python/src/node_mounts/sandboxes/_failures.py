@@ -136,17 +136,21 @@ async def _until_reported(session: Session, pod_uid: str | None, delay: float) -
     return None
 
 
-async def explain_timeout(session: Session, pod_before: Json, seconds: float) -> NodeMountsError:
-    """Returns the error for a command that has not responded. `pod_before` is its Pod at the time of connecting.
+async def raise_if_lost(session: Session, pod_before: Json, seconds: float) -> None:
+    """Raises CommandInterrupted if a command has timed out after `seconds` because its container was lost.
 
-    A lost node closes no connection, and neither does gVisor when it is killed for lack of memory.
+    A lost node closes no connection, and neither does gVisor when it is killed for lack of memory. `pod_before` is the
+    command's Pod at the time of connecting.
     """
     started = datetime.now(UTC) - timedelta(seconds=seconds)
     with suppress(ApiError):
         pod = await session.read_pod(0)
         is_terminating = "deletionTimestamp" in pod.get("metadata", {})
         if is_terminating or has_lost_container(pod, pod_before, started):
-            return await interruption(session, pod_before["metadata"]["uid"], seconds)
+            raise await interruption(session, pod_before["metadata"]["uid"], seconds)
+
+
+def command_timeout_error(seconds: float) -> NodeMountsError:
     message = f"the command has timed out after {seconds:g} seconds"
     return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
 

@@ -24,9 +24,10 @@ from .._types import Claim, Json
 from .._workspaces import warn_of_problems
 from ._failures import (
     check_exit,
-    explain_timeout,
+    command_timeout_error,
     has_lost_container,
     interruption,
+    raise_if_lost,
     raise_if_pod_fails,
     warn_if_killed,
     warn_of_lost_copies,
@@ -185,6 +186,7 @@ class Runtime:
     async def _send(self, attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
         if not self._is_connected or self._claim != self.session.claim:
             await self._connect(timeout)
+        pod = self._pod  # another thread may connect to the next container meanwhile
         try:
             return await attempt()
         except (SandboxNotReadyError, SandboxPortForwardError) as error:
@@ -193,7 +195,7 @@ class Runtime:
                 raise api_error("Forbidden", str(error), remedy) from error
             raise _NotStartedError(str(error)) from error
         except RuntimeError as error:
-            await self._raise_if_known(error, timeout)
+            await self._raise_if_known(error, pod, timeout)
             await self.raise_if_interrupted(error)
             raise
 
@@ -203,7 +205,11 @@ class Runtime:
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
         wait = (command_timeout or timeout) / 2  # a rewind's refusal must arrive before gRPC's deadline
         script, env = self._wrap(command, env, [*flags, "--truncate", f"--wait={wait:f}s"], marker)
+        pod = self._pod
         result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
+        if command_timeout and result.timed_out:  # the SDK raises nothing for this timeout
+            self._is_connected = False
+            await raise_if_lost(self.session, pod, command_timeout)
         if result.stderr == f"{marker}\n":
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:
@@ -212,8 +218,8 @@ class Runtime:
         warn_if_killed(self.session, result.exit_code)
         return result
 
-    async def _raise_if_known(self, error: RuntimeError, timeout: float) -> None:
-        """Raises _NotStartedError, or an error with a reason, in place of the SDK's."""
+    async def _raise_if_known(self, error: RuntimeError, pod: Json, timeout: float) -> None:
+        """Raises _NotStartedError, or an error with a reason, in place of the SDK's for a command in this Pod."""
         self._is_connected = False
         if not isinstance(cause := error.__cause__, grpc.RpcError):
             return
@@ -224,7 +230,8 @@ class Runtime:
         if code == grpc.StatusCode.PERMISSION_DENIED:
             raise mount_error("WorkdirUnusable", f"sandboxd cannot start a shell in the workdir: {details}") from error
         if code == grpc.StatusCode.DEADLINE_EXCEEDED:
-            raise await explain_timeout(self.session, self._pod, timeout) from error
+            await raise_if_lost(self.session, pod, timeout)
+            raise command_timeout_error(timeout) from error
         lacks_workdir = code == grpc.StatusCode.NOT_FOUND
         # gRPC has the same code for a connection that breaks while the command runs.
         never_connected = code == grpc.StatusCode.UNAVAILABLE and details.startswith("failed to connect")

@@ -135,11 +135,12 @@ def test_a_crash_loop_after_the_claim_is_named_everywhere(sandboxes, ada):
             sandbox.mount(Empty("more", size="16Mi"))
 
 
-def test_the_memory_limit_is_named(sandboxes, caplog):
+@pytest.mark.parametrize("timeout", ["timeout", "command_timeout"])
+def test_the_memory_limit_is_named(sandboxes, caplog, timeout):
     with changed_pool(lambda _, c: c["resources"]["limits"].update(memory="128Mi")) as pool:
         sandbox = sandboxes.create_sandbox(pool)
         try:  # depending on the runtime and the version of cgroups, the kernel kills the command or its container
-            assert sandbox.commands.run("dd if=/dev/zero of=/dev/null bs=512M count=1").exit_code == 137
+            assert sandbox.commands.run("dd if=/dev/zero of=/dev/null bs=512M count=1", **{timeout: 60}).exit_code == 137
             report = caplog.text
         except NodeMountsError as error:
             report = str(error)
