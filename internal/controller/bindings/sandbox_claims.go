@@ -65,6 +65,7 @@ type claimReconciler struct {
 // SetupWithManager registers the reconciler.
 func (r *claimReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	r.started = r.Clock.Now()
+	// This queue need not be fair: an event adds only one Pod to it, and a reconcile reads only the cache.
 	b := ctrl.NewControllerManagedBy(mgr).Named("claims").WithOptions(controllerOptions(podWorkers))
 	r.Pods.Watch(b, &handler.EnqueueRequestForObject{})
 	toPod := func(podName func(metav1.Object) string) handler.Funcs {
