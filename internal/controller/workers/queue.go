@@ -83,17 +83,30 @@ func (q *Queue) AddEventually(req ctrl.Request) { q.eventually.Add(req) }
 // Builder returns the builder of a controller that serves the queue with count workers. Finish it with [Queue.Complete].
 func (q *Queue) Builder(mgr ctrl.Manager, count int) *builder.Builder {
 	q.shares.limit = max(count/2, 1)
-	options := controller.Options{
-		MaxConcurrentReconciles: count,
-		NewQueue:                func(string, workqueue.TypedRateLimiter[ctrl.Request]) requestQueue { return q.requests },
-	}
 	startBacklogs := source.Func(func(ctx context.Context, _ requestQueue) error {
 		go q.feed(ctx, q.soon, soonInterval)
 		go q.feed(ctx, q.eventually, eventuallyInterval)
 		return nil
 	})
-	return ctrl.NewControllerManagedBy(mgr).Named(q.name).WithOptions(options).WatchesRawSource(startBacklogs)
+	return ctrl.NewControllerManagedBy(mgr).Named(q.name).WithOptions(q.options(count)).WatchesRawSource(startBacklogs)
 }
+
+func (q *Queue) options(count int) controller.Options {
+	return controller.Options{
+		MaxConcurrentReconciles: count,
+		NewQueue: func(string, workqueue.TypedRateLimiter[ctrl.Request]) requestQueue {
+			return keepsBackoff{q.requests}
+		},
+	}
+}
+
+// keepsBackoff is the queue as controller-runtime gets it. That resets a request's backoff after each call without an
+// error, and so also when the request was only postponed. During an outage, the requests of a user with many objects
+// would postpone each other, and never back off.
+type keepsBackoff struct{ requestQueue }
+
+// Forget does nothing. reconcileWithinShare resets the backoff instead.
+func (keepsBackoff) Forget(ctrl.Request) {}
 
 // Complete registers the controller that b describes.
 func (q *Queue) Complete(b *builder.Builder, r reconcile.Reconciler) error {
@@ -121,7 +134,11 @@ func (q *Queue) reconcileWithinShare(ctx context.Context, r reconcile.Reconciler
 			q.Add(resumed)
 		}
 	}()
-	return r.Reconcile(ctx, req)
+	result, err := r.Reconcile(ctx, req)
+	if err == nil {
+		q.requests.Forget(req)
+	}
+	return result, err
 }
 
 func (q *Queue) awaitsList(namespace string) bool {

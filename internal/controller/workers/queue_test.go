@@ -2,14 +2,17 @@ package workers
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/controller"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/datalayer/node-mounts/test/await"
@@ -87,6 +90,54 @@ func TestSlowRequestsOfOneUserLeaveWorkersToOthersAndAllRun(t *testing.T) {
 		close(resume)
 		if synctest.Wait(); finished.Load() != slow+1 {
 			t.Errorf("%d requests have run, want %d", finished.Load(), slow+1)
+		}
+	})
+}
+
+func TestFailingRequestsThatExceedTheirUsersShareBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := NewQueue("", func(ctrl.Request) string { return "ada" })
+		defer q.soon.ShutDown()
+		defer q.eventually.ShutDown()
+		q.Builder(nil, Count)
+		var attempts atomic.Int32
+		var hasRecovered atomic.Bool
+		r := reconcile.Func(func(context.Context, ctrl.Request) (ctrl.Result, error) {
+			attempts.Add(1)
+			await.Expiry(100 * time.Millisecond)
+			if hasRecovered.Load() {
+				return ctrl.Result{}, nil
+			}
+			return ctrl.Result{}, errors.New("the store is unreachable")
+		})
+		options := q.options(Count)
+		options.SkipNameValidation = new(true)
+		options.Reconciler = reconcile.Func(func(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+			return q.reconcileWithinShare(ctx, r, req)
+		})
+		c, err := controller.NewUnmanaged("test", options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		go func() { _ = c.Start(ctx) }() // it has no source that could fail
+
+		const failing = 3 * Count
+		for i := range failing {
+			q.Add(Request("default", fmt.Sprint(i)))
+		}
+		const mostAttempts = 15 // a backoff that doubles from 5 ms allows 14 in a minute
+		if await.Expiry(time.Minute); attempts.Load() > failing*mostAttempts {
+			t.Errorf("each request was attempted %d times in a minute", attempts.Load()/failing)
+		}
+
+		hasRecovered.Store(true)
+		await.Expiry(time.Minute)
+		for i := range failing {
+			if failures := q.requests.NumRequeues(Request("default", fmt.Sprint(i))); failures != 0 {
+				t.Errorf("request %d still counts %d failures after the outage", i, failures)
+			}
 		}
 	})
 }
