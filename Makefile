@@ -518,7 +518,7 @@ $(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(HARBOR) $(MINIO) $(NODEJS
 
 # A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
 # .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides sandboxes gvisor service copies volumes workspaces history roots tenants upgrade race release
+SOAK_PARTS := newest stores buckets bucket-checker bridge controller hostile crashes saves node load operations kernels guides sandboxes gvisor service copies volumes workspaces history roots tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
 # At full size, a test on real nodes needs the machine to itself.
 SOAK_ENV    = E2E_JOBS=1
@@ -553,7 +553,7 @@ soak-newest: override KUBEBUILDER_ASSETS = $(NEWEST)
 soak-stores: stores $(RCLONE)/installed
 soak-stores: SOAK_ENV += NODE_MOUNTS_STORES=$(STORES) PATH="$(RCLONE)/bin:$$PATH"
 soak-bridge: test-wine
-soak-controller: test-oldest
+soak-hostile: test-oldest
 soak-race: race
 soak-release: release
 soak-release: SOAK_ENV = $(RELEASE_TEST_ENV)
