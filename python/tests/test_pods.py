@@ -50,6 +50,15 @@ def test_a_recent_restart_is_reported_without_a_last_state(restarts: int, hours_
     assert ("the container main has restarted" in str(loss)) == is_lost
 
 
+@pytest.mark.parametrize("state", [{"waiting": {"reason": "RunContainerError"}}, {"running": {}}])
+def test_the_image_is_not_blamed_for_a_container_that_has_run_a_command(state: Json) -> None:
+    end = {"exitCode": 128, "reason": "StartError", "message": "SECRET", "finishedAt": datetime.now(UTC).isoformat()}
+    container = {"name": "main", "restartCount": 1, "state": state, "lastState": {"terminated": end}}
+    loss = str(recent_loss(pod_with({"containerStatuses": [container]})))
+    assert "memory limit" in loss
+    assert "SECRET" not in loss
+
+
 EARLIER, PROCESS_START, LATER, FUTURE = (f"{year}-01-01T00:00:00Z" for year in (2020, 2021, 2022, 9999))
 RUNNING = {"running": {"startedAt": EARLIER}}
 

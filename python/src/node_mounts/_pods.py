@@ -112,18 +112,35 @@ def pod_problem(pod: Json) -> Problem | None:
 def recent_loss(pod: Json, delay: float = 0) -> Problem | None:
     """Returns what has ended a Pod's processes, even if they run again. The caller may be `delay` seconds late."""
     earliest = datetime.now(UTC) - RECENT - timedelta(seconds=delay)
+    containers = pod["status"].get("containerStatuses", [])
+    for container in containers:
+        # The container has run before, so its program exists. runsc has several messages for a sandbox that is gone.
+        end = _last_exit(container)
+        if end.get("reason") == "StartError" and _is_after(end.get("finishedAt"), earliest):
+            cause = f"the container {container['name']} has ended, and its restart has failed (StartError)"
+            return Problem(cause, "under gVisor, the usual cause is the Pod's memory limit")
     if (problem := pod_problem(pod)) and not problem.is_usual:
         return problem
-    for container in pod["status"].get("containerStatuses", []):
-        end = container["state"].get("terminated") or container.get("lastState", {}).get("terminated", {})
-        if end.get("finishedAt") and datetime.fromisoformat(end["finishedAt"]) > earliest:
+    for container in containers:
+        end = _last_exit(container)
+        if _is_after(end.get("finishedAt"), earliest):
             return _exit_problem(pod, container, end)
         # lastState is empty if kubelet's garbage collector has removed the previous container during the restart.
         lacks_last_state = container.get("restartCount", 0) > 0 and not end
         started = container["state"].get("running", {}).get("startedAt")
-        if lacks_last_state and started and datetime.fromisoformat(started) > earliest:
+        if lacks_last_state and _is_after(started, earliest):
             return Problem(f"the container {container['name']} has restarted", "check its memory limit and its probes")
     return None
+
+
+def _last_exit(container: Json) -> Json:
+    """Returns the latest `terminated` in a container's status, or an empty dict."""
+    end: Json = container["state"].get("terminated") or container.get("lastState", {}).get("terminated", {})
+    return end
+
+
+def _is_after(timestamp: str | None, earliest: datetime) -> bool:
+    return timestamp is not None and datetime.fromisoformat(timestamp) > earliest
 
 
 def _container_problem(pod: Json, container: Json) -> Problem | None:
