@@ -81,7 +81,7 @@ func refusedClaims(h holding) {
 	h.waitForHolders("volume/remote", 1)
 
 	h.claim("late", csiVolume("fuse", corev1.ReadOnlyMany))
-	h.waitForHolder("volume/late", func(p *corev1.Pod) bool { return p.Spec.Volumes[0].PersistentVolumeClaim.ReadOnly })
+	h.run(h.waitForHolder("volume/late", func(p *corev1.Pod) bool { return p.Spec.Volumes[0].PersistentVolumeClaim.ReadOnly }))
 	h.waitForProblem(tenant, "volume/late", "", "")
 }
 
@@ -134,16 +134,16 @@ func exclusiveClaim(h holding) {
 		return h.run(h.waitForHolder("volume/data", func(p *corev1.Pod) bool { return p.Annotations[holder.TenantAnnotation] == string(tenant.UID) }))[0]
 	}
 	previous := h.tenant("first", "a", "volume/data")
+	held := holderOf(previous)
 	for _, node := range []string{"a", "b"} {
-		held := holderOf(previous)
 		next := h.tenant("next-on-"+node, node, "volume/data")
 		h.waitForProblem(next, "volume/data", grant.CodeVolumeRefused, "the Pod "+previous.Name+" uses it")
 		h.grant(previous)
 		h.waitForProblem(next, "volume/data", grant.CodeVolumeRefused, "previous holder has not ended")
 		h.waitForHolders("volume/data", 0)
 		h.setStatus(held, corev1.PodStatus{Phase: corev1.PodSucceeded})
+		held = holderOf(next) // a holder that is not scheduled would soon be the next problem
 		h.waitForProblem(next, "volume/data", "", "")
 		previous = next
 	}
-	holderOf(previous)
 }

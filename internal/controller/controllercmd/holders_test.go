@@ -323,7 +323,7 @@ func quotaReported(h holding) {
 	h.grant(tenant, "image/example.org/tools")
 	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "exceeded quota: q")
 	h.must(h.Delete(h.Context(), quota))
-	h.waitForHolders("image/example.org/tools", 1)
+	h.run(h.waitForHolders("image/example.org/tools", 1)...)
 	h.waitForProblem(tenant, "image/example.org/tools", "", "")
 }
 
