@@ -56,6 +56,7 @@ def test_the_image_is_not_blamed_for_a_container_that_has_run_a_command(state: J
     container = {"name": "main", "restartCount": 1, "state": state, "lastState": {"terminated": end}}
     loss = str(recent_loss(pod_with({"containerStatuses": [container]})))
     assert "memory limit" in loss
+    assert "image" not in loss
     assert "SECRET" not in loss
 
 
