@@ -100,9 +100,11 @@ func (q *Queue) options(count int) controller.Options {
 	}
 }
 
-// keepsBackoff is the queue as controller-runtime gets it. That resets a request's backoff after each call without an
-// error, and so also when the request was only postponed. During an outage, the requests of a user with many objects
-// would postpone each other, and never back off.
+// keepsBackoff is a queue whose backoff controller-runtime cannot reset.
+//
+// controller-runtime calls Forget whenever a reconcile returns no error. A request that was only postponed, because its
+// user's workers were busy, returns no error either. During an outage, the requests of a user with many objects
+// postpone each other, so they would never back off.
 type keepsBackoff struct{ requestQueue }
 
 // Forget does nothing. reconcileWithinShare resets the backoff instead.
