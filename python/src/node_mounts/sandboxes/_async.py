@@ -15,6 +15,7 @@ from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rew
 from .._workspaces import log_progress
 from ..aio import AsyncClient
 from ._claims import END_TIMEOUT, Claims
+from ._failures import is_closed_locally
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
 from ._runtime import Environment, Runtime, command_flags
@@ -73,16 +74,14 @@ class _Process(AsyncProcessHandle):
             async for event in super().events():
                 if event.type == "exit":
                     self._release()
-                    await self._commands._runtime.check_exit(event.exit_code)
+                    await self._monitor.check_exit(event.exit_code)
                 yield event
         except RuntimeError as error:
             self._release()
-            await self._commands._runtime.raise_if_interrupted(error)
-            await self._monitor.raise_if_lost()
+            await self._monitor.raise_if_interrupted(error)
             raise
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task and not task.cancelling():  # gRPC raises the same error if the stream or its channel is closed
+        except asyncio.CancelledError as error:
+            if is_closed_locally(error):
                 self._release()
                 await self._monitor.raise_if_lost()
             raise

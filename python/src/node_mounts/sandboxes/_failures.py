@@ -1,5 +1,6 @@
 """Gives the SDK's failures a reason, their cause and a remedy."""
 
+import asyncio
 import logging
 import math
 import time
@@ -11,6 +12,7 @@ from http import HTTPStatus
 from http.client import responses
 from typing import Any
 
+import grpc
 from k8s_agent_sandbox import exceptions as sdk
 
 from .._api import Api, response_error
@@ -115,7 +117,15 @@ async def raise_if_pod_fails(session: Session, deadline: float) -> None:
         raise problem.error(pod["metadata"]["name"])
 
 
-async def interruption(session: Session, pod_uid: str | None, delay: float = 0) -> NodeMountsError:
+def is_closed_locally(error: RuntimeError | asyncio.CancelledError) -> bool:
+    """Reports whether a gRPC call has failed because this process has closed its stream or its channel."""
+    if isinstance(error, asyncio.CancelledError):  # grpc.aio raises the same error as a cancelled task
+        task = asyncio.current_task()
+        return task is not None and not task.cancelling()
+    return isinstance(cause := error.__cause__, grpc.RpcError) and cause.code() == grpc.StatusCode.CANCELLED
+
+
+async def interruption(session: Session, pod_uid: str, delay: float = 0) -> NodeMountsError:
     """Returns the error for a command that has lost its connection to this Pod, up to `delay` seconds ago."""
     message = f"the sandbox {session.claim.name} has lost its container or its connection during a command"
     with suppress(ApiError):  # the caller must learn in any case that the command may have run
@@ -124,7 +134,7 @@ async def interruption(session: Session, pod_uid: str | None, delay: float = 0) 
     return mount_error("CommandInterrupted", message)
 
 
-async def _until_reported(session: Session, pod_uid: str | None, delay: float) -> Problem | None:
+async def _until_reported(session: Session, pod_uid: str, delay: float) -> Problem | None:
     deadline = time.monotonic() + REPORT_TIMEOUT
     while time.monotonic() < deadline:
         pod = await session.read_pod(0)
@@ -181,7 +191,7 @@ def warn_of_lost_copies(entries: Entries) -> None:
             warnings.warn(WorkspaceWarning(problem), stacklevel=1)
 
 
-async def check_exit(session: Session, pod_uid: str | None, exit_code: int | None) -> None:
+async def check_exit(session: Session, pod_uid: str, exit_code: int | None) -> None:
     """Raises CommandInterrupted if the end of its Pod has ended a command. sandboxd reports only the signal."""
     if exit_code not in (KILLED, TERMINATED):
         return

@@ -1,5 +1,6 @@
 """Runs commands in sandboxd, through `node-mounts-sandbox runtime run`. internal/sandbox has the other side."""
 
+import asyncio
 import json
 import secrets
 import shlex
@@ -27,6 +28,7 @@ from ._failures import (
     command_timeout_error,
     has_lost_container,
     interruption,
+    is_closed_locally,
     raise_if_lost,
     raise_if_pod_fails,
     warn_if_killed,
@@ -98,10 +100,6 @@ class Runtime:
         self._claim: Claim | None = None  # of that Pod
         self._is_connected = False  # whether that Pod is assumed to be there
         self._is_closed = False
-
-    @property
-    def _pod_uid(self) -> str | None:
-        return self._pod["metadata"]["uid"] if self._pod else None
 
     async def close(self) -> None:
         self._is_closed = True
@@ -186,7 +184,8 @@ class Runtime:
     async def _send(self, attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
         if not self._is_connected or self._claim != self.session.claim:
             await self._connect(timeout)
-        pod = self._pod  # another thread may connect to the next container meanwhile
+        # Meanwhile, another caller may connect to the next container, which closes this connector.
+        pod, connector = self._pod, self.connector
         try:
             return await attempt()
         except (SandboxNotReadyError, SandboxPortForwardError) as error:
@@ -194,9 +193,12 @@ class Runtime:
                 remedy = "Give the account the right pods/portforward, or run the client in a Pod."
                 raise api_error("Forbidden", str(error), remedy) from error
             raise _NotStartedError(str(error)) from error
-        except RuntimeError as error:
-            await self._raise_if_known(error, pod, timeout)
-            await self.raise_if_interrupted(error)
+        except (RuntimeError, asyncio.CancelledError) as error:
+            if connector is not self.connector and is_closed_locally(error):
+                raise await interruption(self.session, pod["metadata"]["uid"]) from error
+            if isinstance(error, RuntimeError):
+                await self._raise_if_known(error, pod, timeout)
+                await self.raise_if_interrupted(error, pod)
             raise
 
     async def _try(
@@ -214,7 +216,7 @@ class Runtime:
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:
             raise _NotStartedError(refusal.strip(), "NotMounted")
-        await self.check_exit(result.exit_code)
+        await check_exit(self.session, pod["metadata"]["uid"], result.exit_code)
         warn_if_killed(self.session, result.exit_code)
         return result
 
@@ -248,15 +250,12 @@ class Runtime:
         """Makes the next command look up the sandbox's Pod and its token again."""
         self._is_connected = False
 
-    async def check_exit(self, exit_code: int | None) -> None:
-        await check_exit(self.session, self._pod_uid, exit_code)
-
-    async def raise_if_interrupted(self, error: RuntimeError) -> None:
-        """Replaces the SDK's error for a connection that has broken while a command ran."""
+    async def raise_if_interrupted(self, error: RuntimeError, pod: Json) -> None:
+        """Replaces the SDK's error for a connection that has broken while a command ran in this Pod."""
         cause = error.__cause__
         if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.UNAVAILABLE:
             self._is_connected = False
-            raise await interruption(self.session, self._pod_uid) from error
+            raise await interruption(self.session, pod["metadata"]["uid"]) from error
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
@@ -286,7 +285,7 @@ class Runtime:
         pod_uid = pod["metadata"]["uid"]
         token = token_of(pod, self._token_key)
         with self._lock:
-            previous_connector, previous_uid = self.connector, self._pod_uid
+            previous_connector, previous_uid = self.connector, self._pod.get("metadata", {}).get("uid")
             has_changed = pod_uid != previous_uid or token != self._token
             if has_changed:
                 self.connector = self._connector_with(token, pod)
@@ -350,6 +349,15 @@ class ContainerMonitor:
             return not self._is_lost
 
         return self._runtime.session.repeat(LOSS_CHECK_INTERVAL, close_if_lost)
+
+    async def check_exit(self, exit_code: int | None) -> None:
+        """Raises CommandInterrupted if the end of its Pod has ended the process."""
+        await check_exit(self._runtime.session, self._pod["metadata"]["uid"], exit_code)
+
+    async def raise_if_interrupted(self, error: RuntimeError) -> None:
+        """Replaces the SDK's error if the process has lost its connection or its container."""
+        await self._runtime.raise_if_interrupted(error, self._pod)
+        await self.raise_if_lost()
 
     async def raise_if_lost(self) -> None:
         if self._is_lost or await self._check():

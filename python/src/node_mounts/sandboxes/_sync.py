@@ -66,12 +66,11 @@ class _Process(ProcessHandle):
             for event in super().events():
                 if event.type == "exit":
                     self._release()
-                    run_blocking(self._commands._runtime.check_exit(event.exit_code))
+                    run_blocking(self._monitor.check_exit(event.exit_code))
                 yield event
         except RuntimeError as error:
             self._release()
-            run_blocking(self._commands._runtime.raise_if_interrupted(error))
-            run_blocking(self._monitor.raise_if_lost())
+            run_blocking(self._monitor.raise_if_interrupted(error))
             raise
         finally:
             stop_monitor()
