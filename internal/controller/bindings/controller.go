@@ -123,6 +123,7 @@ type shared struct {
 	templates    objectMap[map[string]templateProgress]     // by the template's digest; written by templateReconciler
 
 	reservations reservations // written by grantReconciler
+	growing      growingPods  // written by each reconciler that computes a desired state
 
 	snapshots, workspaces    informers.Set // empty unless Config.Workspaces
 	retained                 informers.Set // likewise
@@ -216,7 +217,6 @@ func (s *shared) reconcilePods(mgr ctrl.Manager, name string, t *trigger) *build
 		WatchesRawSource(t.source(&handler.EnqueueRequestForObject{}))
 	s.Pods.Watch(b, &handler.EnqueueRequestForObject{})
 	s.Bindings.Watch(b, enqueue(s.mapObjectToPods), ignoreStatusUpdates())
-	s.watchCharges(b, s.mapObjectToPods)
 	s.watchPolicies(b, s.mapObjectToPods)
 	s.watchSnapshots(b, s.mapObjectToPods)
 	return b

@@ -130,6 +130,8 @@ type desiredState struct {
 	ignored     []types.UID         // the objects that exceed maxAuthorMounts
 
 	charges charges // nil unless a user has a desired copy
+	// elsewhere has an entry for each user who wants more disk: the bytes that their other Pods have now.
+	elsewhere map[string]int64
 	// room has an entry for each user whose charges grow: the bytes that their other Pods
 	// may have in total.
 	room map[string]int64

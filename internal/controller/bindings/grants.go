@@ -53,7 +53,8 @@ func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	if err := r.Metrics.Register(r.unrevokedGauge()); err != nil {
 		return fmt.Errorf("registering the metric of revocations: %w", err)
 	}
-	return r.reconcilePods(mgr, "pods", &r.grantTrigger).Complete(r.onceSynced(r))
+	b := r.reconcilePods(mgr, "pods", &r.grantTrigger)
+	return r.watchCharges(b).Complete(r.onceSynced(r))
 }
 
 // Reconcile makes a Pod's annotations match the MountBindings that select it.
@@ -126,6 +127,7 @@ func (r *grantReconciler) forget(pod types.NamespacedName) {
 	r.orphanedAt.delete(pod)
 	r.reported.delete(pod)
 	r.granted.delete(pod)
+	r.growing.delete(pod)
 }
 
 // remainingReplaceDelay returns how long the entries of deleted objects may still stay, if removing them is the only

@@ -9,12 +9,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/builder"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/event"
-	"sigs.k8s.io/controller-runtime/pkg/handler"
-	"sigs.k8s.io/controller-runtime/pkg/predicate"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -159,6 +154,7 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 	}
 	if d.charges == nil {
 		d.charges = s.chargesOf(pod, s.snapshotsOf(pod))
+		d.elsewhere = map[string]int64{}
 		d.room = map[string]int64{}
 	}
 	unpacked := s.inheritedDiskBytes(pod, m.Workspace)
@@ -197,7 +193,11 @@ func (s *shared) admitGrowth(ctx context.Context, pod *corev1.Pod, d *desiredSta
 	access := m.spec.object.Spec.Access
 	limit := policy.Limits(m.spec.permission.policy, access).NodeDisk
 	here := d.charges.total(m.User)
-	used := here + s.diskElsewhere(ctx, client.ObjectKeyFromObject(pod), m.User)
+	if _, known := d.elsewhere[m.User]; !known {
+		s.growing.add(client.ObjectKeyFromObject(pod), m.User)
+		d.elsewhere[m.User] = s.diskElsewhere(ctx, client.ObjectKeyFromObject(pod), m.User)
+	}
+	used := here + d.elsewhere[m.User]
 	if used+growth <= limit {
 		d.room[m.User] = limit - here - growth
 		return true
@@ -282,25 +282,6 @@ func (s *shared) reserve(ctx context.Context, pod *corev1.Pod, d desiredState) b
 		s.reservations.byPod[key] = max(s.reservations.byPod[key], d.charges.total(user))
 	}
 	return true
-}
-
-// watchCharges makes b reconcile what mapObject returns for the objects of each user whose charges change.
-func (s *shared) watchCharges(b *builder.Builder, mapObject handler.MapFunc) *builder.Builder {
-	mapPod := func(ctx context.Context, pod client.Object) (requests []ctrl.Request) {
-		for _, user := range s.chargedUsers(pod) {
-			requests = append(requests, s.mapObjects(ctx, mapObject, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByUser: user})...)
-		}
-		return requests
-	}
-	return s.Pods.Watch(b, enqueue(mapPod), s.ifChargesChange())
-}
-
-// ifChargesChange filters out the updates of a Pod that cannot change the result of recordedCharges.
-func (s *shared) ifChargesChange() predicate.Predicate {
-	return predicate.Funcs{UpdateFunc: func(e event.UpdateEvent) bool {
-		before, after := e.ObjectOld.(*corev1.Pod), e.ObjectNew.(*corev1.Pod)
-		return before.Annotations[s.Names.Charges] != after.Annotations[s.Names.Charges] || podinfo.IsFinished(before) != podinfo.IsFinished(after)
-	}}
 }
 
 func (s *shared) limitsOf(a v1alpha1.Access) policy.Amounts {

@@ -63,7 +63,6 @@ func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	r.Bindings.Watch(b, &handler.EnqueueRequestForObject{}, ignoreStatusUpdates())
 	r.Bindings.Watch(b, onObjectEvent)
 	r.Pods.Watch(b, onPodEvent)
-	r.watchCharges(b, mapToSelf)
 	r.watchPolicies(b, mapToSelf)
 	r.watchSnapshots(b, mapToSelf)
 	return b.Complete(r.onceSynced(r))

@@ -45,6 +45,40 @@ func podsShareNodeDisk(c cluster) {
 	}
 }
 
+func TestANewCopyReconcilesOnlyThePodsThatWantMoreDisk(t *testing.T) {
+	t.Parallel()
+	const pods = 32
+	s, c := startAPI(t)
+	user := c.limited("ada", v1alpha1.Totals{NodeDisk: new(resource.MustParse("6Gi"))})
+	podWithCopy := func(name, size string) *v1alpha1.MountBinding {
+		scratch := v1alpha1.Mount{Target: "work", Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWrite{Size: new(resource.MustParse(size))}}
+		return c.mountsWith(user, name, v1alpha1.PodSelector{Name: c.pod(name, nil).Name}, scratch)
+	}
+	for i := range pods {
+		podWithCopy(fmt.Sprint("granted-", i), "16Mi")
+	}
+	refused := podWithCopy("refused", "4Gi")
+	process := startController(t, s, rights...)
+	settleAt := func(used string) {
+		c.eventually("the status of the refused copy", func() error {
+			c.must(c.Get(c.Context(), client.ObjectKeyFromObject(refused), refused))
+			if ready := refused.ReadyCondition(); !strings.Contains(ready.Message, "ada uses "+used) {
+				return fmt.Errorf("it is %+v", ready)
+			}
+			return nil
+		})
+		process.waitUntilIdle(c)
+	}
+	settleAt("1Gi") // each copy counts twice
+
+	before := process.reconciles()
+	podWithCopy("new", "1Gi")
+	settleAt("3Gi")
+	if reconciles := process.reconciles() - before; reconciles >= pods {
+		t.Errorf("one new copy beside %d others costs %d reconciles", pods, reconciles)
+	}
+}
+
 func imageSpellings(h holding) {
 	digest := "@sha256:" + strings.Repeat("0", 64)
 	h.tenant("tenant", "a", "image/app:1"+digest, "image/library/app:2"+digest, "image/Docker.IO/app"+digest, "image/index.docker.io/library/app"+digest,
