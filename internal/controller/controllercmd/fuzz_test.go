@@ -38,7 +38,7 @@ func TestNoObjectStopsTheControllers(t *testing.T) {
 	controllers := c.startControllers()
 	all := c.mutations()
 
-	attack := func(c cluster, name string, mutations []mutation) {
+	attack := func(c cluster, name string, mutations []mutation) []written {
 		earlier := c.startBystander(name + "-before")
 		written := c.writeMutations(name, mutations)
 		earlier.saveAndRevoke(controllers)
@@ -52,11 +52,14 @@ func TestNoObjectStopsTheControllers(t *testing.T) {
 		beforeRestart.saveAndRevoke(controllers)
 		c.startBystander(name + "-after").saveAndRevoke(controllers)
 		controllers.expectNoStaleWatch(c)
-		for _, w := range written { // so that the next attack does not pay for reconciling them
-			c.deleteMutation(w)
-		}
+		return written
 	}
-	t.Run("with the chart's CRDs", func(t *testing.T) { attack(c.on(t), "strict", all) })
+	t.Run("with the chart's CRDs", func(t *testing.T) {
+		c := c.on(t)
+		for _, w := range attack(c, "strict", all) {
+			c.deleteMutation(w) // so that the next attack does not pay for reconciling it
+		}
+	})
 	t.Run("with CRDs that validate only types", func(t *testing.T) {
 		c := c.on(t)
 		c.removeValidation()
