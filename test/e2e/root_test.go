@@ -173,6 +173,7 @@ func TestARootSurvivesFailures(t *testing.T) {
 //soak:only roots
 func TestRootsKeepInstalledSoftware(t *testing.T) {
 	w := newRootWorld(t)
+	w.service.timeout = 45 * time.Minute // under gVisor on two busy cores, the installations alone take over 20
 	second := w.addNode(t)
 	pushAssets(t)
 	for _, runtime := range rootRuntimes() {
