@@ -187,6 +187,10 @@ func (c *child) kill() error {
 // hold open.
 const stderrWaitDelay = time.Second
 
+// raceOptions makes a data race end a role's process, with the report on stderr. An inherited log_path would be resolved
+// inside a container, where no test finds the report, and where a read-only root keeps the process from starting.
+const raceOptions = "GORACE=halt_on_error=1 atexit_sleep_ms=0"
+
 // role returns a command that runs exe, this binary or a copy, in the named role, with files
 // starting at socketFD. label is shown by ps. Stderr goes through a pipe, because an inherited log
 // file would look like a file that the Pod has open.
@@ -194,7 +198,7 @@ func role(exe, name, label string, files ...*os.File) *exec.Cmd {
 	return &exec.Cmd{
 		Path:       exe,
 		Args:       []string{label},
-		Env:        append(os.Environ(), roleEnv+"="+name),
+		Env:        append(os.Environ(), roleEnv+"="+name, raceOptions),
 		Stderr:     struct{ io.Writer }{os.Stderr},
 		WaitDelay:  stderrWaitDelay,
 		ExtraFiles: files,

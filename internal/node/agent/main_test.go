@@ -3,6 +3,7 @@ package agent_test
 import (
 	"fmt"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
@@ -20,7 +21,8 @@ func TestMain(m *testing.M) {
 		os.Exit(code)
 	}
 	if code, ours := fsfreeze.Main(os.Args); ours {
-		os.Exit(code)
+		// Under the race detector, os.Exit sleeps for a second, during which the watchdog would keep its filesystem busy.
+		syscall.Exit(code)
 	}
 	supervisortest.Main()
 	if dir := os.Getenv(folderEnv); dir != "" {
