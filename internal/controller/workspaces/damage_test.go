@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -21,19 +22,20 @@ import (
 const checkInterval = 24 * time.Hour
 
 // check runs the reconciler of checks once, and reports whether that has read the store.
-func (f *workspaces) check(o v1alpha1.Checked) (hasRead bool) {
+func (f *workspaces) check(o v1alpha1.Checked) bool {
 	f.Helper()
+	var hasRead atomic.Bool
 	hook := f.hook
 	defer func() { f.hook = hook }()
 	f.hook = func(op storagetest.Op, name string, perform func() error) error {
-		hasRead = true
+		hasRead.Store(true)
 		return hook(op, name, perform)
 	}
 	r := &checks.Reconciler{Catalog: f.process().Catalog, Kind: catalog.KindOf(o), Interval: checkInterval}
 	_, err := r.Reconcile(f.Context(), workers.RequestFor(o))
 	f.must(err)
 	f.reload(o)
-	return hasRead
+	return hasRead.Load()
 }
 
 func (f *workspaces) requestCheck(o v1alpha1.Checked, request string) {

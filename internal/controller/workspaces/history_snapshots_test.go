@@ -3,6 +3,7 @@ package workspaces
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -48,10 +49,9 @@ func snapshotDuringPrune(f *workspaces) {
 	// A drop deletes the packs while the snapshot is about to read its first one.
 	snapshotDuringDrop := func(w *v1alpha1.Workspace, c records.Checkpoint) *v1alpha1.MountSnapshot {
 		series := f.store.SeriesOf(w)
-		hasDropped := false
+		var hasDropped atomic.Bool
 		f.hook = func(op storagetest.Op, name string, perform func() error) error {
-			if op == storagetest.Read && strings.HasSuffix(name, ".pack") && !hasDropped {
-				hasDropped = true
+			if op == storagetest.Read && strings.HasSuffix(name, ".pack") && !hasDropped.Swap(true) {
 				_, err := series.Update(f.Context(), func(r *records.Record) error { return r.RequestDrop(1, 0, pack.Digest{}) })
 				f.must(err)
 				_, err = checkpoints.Writer{Series: series, ID: "a", Size: 16 << 20}.DropHistory(f.Context(), 1)
@@ -61,7 +61,7 @@ func snapshotDuringPrune(f *workspaces) {
 		}
 		s := f.snapshotAt(w, c)
 		_, _ = f.settle(s) // the caller checks the result
-		if f.hook = performAll; !hasDropped {
+		if f.hook = performAll; !hasDropped.Load() {
 			f.Error("no pack was read")
 		}
 		return s

@@ -23,6 +23,7 @@ const (
 
 // Hook runs in place of an operation on the file or directory with this name. It can fail the operation by not calling
 // perform, or lose its result by returning an error afterwards. It can also keep perform, to run it late.
+// The store makes requests in parallel, so a hook must be safe for concurrent use.
 type Hook func(op Op, name string, perform func() error) error
 
 // Intercept returns a storage whose operations go through hook.
