@@ -37,7 +37,9 @@ func TestWithoutAWatcherContentIsRevalidatedAtOpen(t *testing.T) {
 	for i := range 40 {
 		want := fmt.Sprintf("%0*d", 1+i*7%10*60_000, i) // grows and shrinks, within a block and beyond
 		if i%4 == 0 {
-			must(t, os.Remove(path)) // the next one is another file
+			// Another file takes the name atomically. If a scan missed the name, it would be absent until the next scan.
+			must(t, os.WriteFile(path+".new", nil, 0o644))
+			must(t, os.Rename(path+".new", path))
 		}
 		must(t, os.WriteFile(path, []byte(want), 0o644))
 		if i%3 == 0 {
