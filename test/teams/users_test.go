@@ -52,15 +52,14 @@ done`
 type fleet struct {
 	*cluster
 	root    string   // of the store
-	proxied *cluster // has only a configuration
 	metrics []string // the controllers' addresses
 
 	workspaceController user
 	startWorkspaces     func(*testing.T)
 	stopWorkspaces      func()
 
-	mu       sync.Mutex // guards requests
-	requests []string   // without watches
+	// Commands have a proxy of their own, so that a controller's request is never counted as theirs.
+	controllerProxy, commandProxy *recordingProxy
 }
 
 // TestManyUsers runs its subtests in order.
@@ -88,44 +87,58 @@ func TestManyUsers(t *testing.T) {
 func newFleet(t *testing.T) *fleet {
 	f := &fleet{cluster: newCluster(t), root: t.TempDir()}
 	f.shell(t, usersPolicies, "")
-	server, err := url.Parse(f.config.Host)
-	must(t, err)
-	proxy := httputil.NewSingleHostReverseProxy(server)
-	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
-	proxy.Transport, err = rest.TransportFor(f.config)
-	must(t, err)
-	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !r.URL.Query().Has("watch") {
-			f.mu.Lock()
-			f.requests = append(f.requests, r.Method+" "+r.URL.String())
-			f.mu.Unlock()
-		}
-		proxy.ServeHTTP(w, r)
-	}))
-	t.Cleanup(front.Close)
-	f.proxied = &cluster{config: &rest.Config{Host: front.URL}, dir: f.dir, log: f.log}
+	f.controllerProxy, f.commandProxy = newRecordingProxy(t, f.cluster), newRecordingProxy(t, f.cluster)
 
 	var deployments appsv1.DeploymentList
 	must(t, f.admin.List(t.Context(), &deployments, client.MatchingLabels{"app.kubernetes.io/component": "workspaces"}))
 	f.metrics = []string{"127.0.0.1:" + ports.Reserve(t), "127.0.0.1:" + ports.Reserve(t)}
 	f.stop()
-	t.Cleanup(f.proxied.start(t, f.controller, "--metrics-listen="+f.metrics[0]))
+	t.Cleanup(f.controllerProxy.start(t, f.controller, "--metrics-listen="+f.metrics[0]))
 	pod := deployments.Items[0].Spec.Template.Spec
 	f.workspaceController = user{"system:serviceaccount:" + system + ":" + pod.ServiceAccountName, "system:serviceaccounts"}
 	f.startWorkspaces = func(t *testing.T) {
-		f.stopWorkspaces = f.proxied.start(t, pod, "--metrics-listen="+f.metrics[1], "--root="+f.root, "--exports-service=")
+		f.stopWorkspaces = f.controllerProxy.start(t, pod, "--metrics-listen="+f.metrics[1], "--root="+f.root, "--exports-service=")
 	}
 	f.startWorkspaces(t)
 	t.Cleanup(func() { f.stopWorkspaces() })
 	return f
 }
 
+// recordingProxy stands in front of the API server, and records the requests other than watches.
+type recordingProxy struct {
+	*cluster // has only a configuration, which leads to the proxy
+
+	mu       sync.Mutex // guards requests
+	requests []string
+}
+
+func newRecordingProxy(t *testing.T, c *cluster) *recordingProxy {
+	server, err := url.Parse(c.config.Host)
+	must(t, err)
+	forward := httputil.NewSingleHostReverseProxy(server)
+	forward.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
+	forward.Transport, err = rest.TransportFor(c.config)
+	must(t, err)
+	p := &recordingProxy{}
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !r.URL.Query().Has("watch") {
+			p.mu.Lock()
+			p.requests = append(p.requests, r.Method+" "+r.URL.String())
+			p.mu.Unlock()
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	t.Cleanup(front.Close)
+	p.cluster = &cluster{config: &rest.Config{Host: front.URL}, dir: c.dir, log: c.log}
+	return p
+}
+
 // takeRequests returns the requests since its last call.
-func (f *fleet) takeRequests() []string {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	taken := f.requests
-	f.requests = nil
+func (p *recordingProxy) takeRequests() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	taken := p.requests
+	p.requests = nil
 	return taken
 }
 
@@ -153,11 +166,11 @@ func (f *fleet) reconciles(t *testing.T) (counters []string) {
 	return counters
 }
 
-// command runs node-mounts through the proxy, and returns its output. Unlike those of run, its arguments may have spaces.
+// command runs node-mounts through its proxy, and returns its output. Unlike those of run, its arguments may have spaces.
 func (f *fleet) command(t *testing.T, args ...string) (string, int) {
 	t.Helper()
 	var out, errOut bytes.Buffer
-	args = slices.Concat([]string{"node-mounts", args[0], "--kubeconfig", f.proxied.kubeconfig(t, user{})}, args[1:])
+	args = slices.Concat([]string{"node-mounts", args[0], "--kubeconfig", f.commandProxy.kubeconfig(t, user{})}, args[1:])
 	status := cli.Run(t.Context(), cli.Invocation{Args: args, Out: &out, Err: &errOut})
 	if status != 0 {
 		return out.String() + errOut.String(), status
@@ -341,7 +354,7 @@ func (f *fleet) staysIdle(t *testing.T) {
 	await.Within(2*time.Minute+4*period).Every(period).NoError(t, "a whole period without work", func() error {
 		previous := before
 		before = f.reconciles(t)
-		requests := f.takeRequests()
+		requests := f.controllerProxy.takeRequests()
 		changed := slices.DeleteFunc(slices.Clone(before), func(counter string) bool { return slices.Contains(previous, counter) })
 		if len(requests) > 0 || len(changed) > 0 {
 			return fmt.Errorf("%d requests, such as %q, and the reconciles %q", len(requests), requests[:min(len(requests), 5)], changed)
@@ -349,8 +362,9 @@ func (f *fleet) staysIdle(t *testing.T) {
 		return nil
 	})
 
+	f.commandProxy.takeRequests() // those of earlier subtests
 	got := f.list(t, "-n", "blue", "--user=user-1")
-	requests := f.takeRequests()
+	requests := f.commandProxy.takeRequests()
 	if !slices.Equal(got, []string{"idle-3", "idle-4", "idle-5"}) {
 		t.Errorf("the user has %q", got)
 	}
