@@ -2,8 +2,10 @@ package e2e_test
 
 import (
 	"bytes"
+	"errors"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -131,7 +133,21 @@ func (r reader) nameImages(t *testing.T, nodes ...*node.Node) {
 		tag(t, n, sandboxd, "docker.io/library/sandboxd:v1.0.12")
 		tag(t, n, ours, releasedImage)
 		tag(t, n, sandboxImage, "docker.io/library/busybox:1.37")
+		forgetPulls(t, n)
 	}
+}
+
+// forgetPulls makes kubelet treat its images as preloaded, as those of `kind load` are. With the feature
+// KubeletEnsureSecretPulledImages, it records each pull, and pulls again if a Pod names the image in another repository.
+func forgetPulls(t *testing.T, n *node.Node) {
+	t.Helper()
+	records := n.Path(filepath.Join(n.KubeletDir(), "image_manager"))
+	if _, err := os.Stat(records); errors.Is(err, os.ErrNotExist) {
+		return // this kubelet keeps none
+	}
+	must(t, n.StopComponent(within(t, time.Minute), node.Kubelet)) // it also has them in memory
+	must(t, os.RemoveAll(records))
+	must(t, n.StartComponent(within(t, time.Minute), node.Kubelet))
 }
 
 // quickstartClean checks that the page's command spares a user's volume, leaves no object of ours, and can be repeated.
