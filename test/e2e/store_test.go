@@ -36,10 +36,11 @@ type hang struct {
 	end func()
 }
 
-// await waits until count calls have been blocked in total.
+// await waits until count calls have been blocked in total. Twenty saves that share two cores need about 90 seconds
+// before one of them uploads.
 func (h *hang) await(t *testing.T, count int32) {
 	t.Helper()
-	must(t, node.Until(within(t, 2*time.Minute), "a save or restore", func(context.Context) error {
+	must(t, node.Until(within(t, 5*time.Minute), "a save or restore", func(context.Context) error {
 		if n := h.blocked.Load(); n < count {
 			return fmt.Errorf("%d calls are blocked, want %d", n, count)
 		}
