@@ -36,8 +36,8 @@ type hang struct {
 	end func()
 }
 
-// await waits until count calls have been blocked in total. Twenty saves that share two cores need about 90 seconds
-// before one of them uploads.
+// await waits until count calls have been blocked in total. Twenty saves that share less than one core need about 90
+// seconds before one of them uploads.
 func (h *hang) await(t *testing.T, count int32) {
 	t.Helper()
 	must(t, node.Until(within(t, 5*time.Minute), "a save or restore", func(context.Context) error {
