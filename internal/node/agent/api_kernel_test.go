@@ -211,7 +211,7 @@ func TestAnUnreadableAnnotationKeepsExistingMounts(t *testing.T) {
 	n.Restart()
 	p.MustReport(grant.StateFailed, []string{"u1", "u2"}, codes("*", "INVALID_GRANT"))
 	undisturbed(t, n, p, before)
-	must(t, unix.Unmount(treeOf(n, p)+"/u1", 0))
+	must(t, unmount(treeOf(n, p)+"/u1"))
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateFailed, []string{"u2"}, codes("*", "INVALID_GRANT"))
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))

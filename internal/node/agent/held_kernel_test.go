@@ -67,7 +67,7 @@ func TestAGrantThatTheNodeHasMountedIntoIsRevokedOnceThatHasGone(t *testing.T) {
 	if lists := n.Table.ListCount() - before; lists != 0 {
 		t.Errorf("passes over a held mount read the mount table %d times", lists)
 	}
-	must(t, unix.Unmount(foreign, 0))
+	must(t, unmount(foreign))
 	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	if seen := seenBy(t, p.Ctr); len(seen) != 1 {
 		t.Errorf("the container sees %v", seen)
@@ -91,7 +91,7 @@ func TestAPodWithAVolumeThatTheNodeHasMountedIntoIsReleasedOnceThatHasGone(t *te
 	if _, err := n.Agent.Reconcile(t.Context(), p.UID); !errors.Is(err, unix.EBUSY) {
 		t.Errorf("released with a mount in the volume: %v", err)
 	}
-	must(t, unix.Unmount(foreign, 0))
+	must(t, unmount(foreign))
 	p.Reconcile()
 	tearDown(t, p)
 	clean(t, n, p)

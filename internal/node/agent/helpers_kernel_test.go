@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -150,4 +151,16 @@ func tearDown(t testing.TB, p *agenttest.Pod) {
 		t.Errorf("kubelet's teardown took the branch %q: %v", how, err)
 	}
 	absent(t, p.VolumePath())
+}
+
+// unmount removes a mount behind the agent's back. It retries on EBUSY, because a child that a parallel test has forked
+// holds copies of this process's descriptors until it calls execve(2).
+func unmount(point string) error {
+	return mnt.RetryWhileBusy(context.Background(), func() error {
+		err := unix.Unmount(point, 0)
+		if errors.Is(err, unix.EBUSY) {
+			return fmt.Errorf("unmounting %s: %w", point, mnt.ErrBusy)
+		}
+		return err
+	})
 }

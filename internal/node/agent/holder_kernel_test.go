@@ -195,7 +195,7 @@ func TestAHolderThatTheLastAgentPinnedForNothingIsReleased(t *testing.T) {
 	h := p.NewHolder("a", volume("ada")).Start(newVolume(t, n))
 	mustMount(p, volume("ada"))
 	n.StopAgent()
-	must(t, unix.Unmount(treeOf(n, p)+"/data", 0))
+	must(t, unmount(treeOf(n, p)+"/data"))
 	must(t, os.RemoveAll(filepath.Join(n.Root, "journal")))
 	n.Restart()
 	await.Until(n.T, "the holder is released", h.Delete)

@@ -34,7 +34,7 @@ func TestAVolumeThatKubeletCannotUnmountIsLeakedOnceThePodHasExited(t *testing.T
 	if _, err := p.TearDownVolume(); !errors.Is(err, unix.EBUSY) {
 		t.Errorf("kubelet's unmount: %v", err)
 	}
-	must(t, unix.Unmount(foreign, 0))
+	must(t, unmount(foreign))
 	p.Reconcile()
 	if n.Metric("leaked") != 0 {
 		t.Errorf("leaked %v", n.Metric("leaked"))

@@ -90,8 +90,8 @@ func TestRecoveringAStuckPodWithoutAnAgentSetsItFree(t *testing.T) {
 			must(t, unix.Unmount(treeOf(n, p), unix.MNT_DETACH))
 		},
 		"with nothing but a publication": func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
-			must(t, unix.Unmount(filepath.Join(treeOf(n, p), "u1"), 0))
-			must(t, unix.Unmount(filepath.Join(treeOf(n, p), "u2"), 0))
+			must(t, unmount(filepath.Join(treeOf(n, p), "u1")))
+			must(t, unmount(filepath.Join(treeOf(n, p), "u2")))
 			must(t, unix.Unmount(treeOf(n, p), unix.MNT_DETACH))
 			must(t, os.Remove(treeOf(n, p)))
 			must(t, os.Remove(recordOf(n, p)))
@@ -242,7 +242,7 @@ func TestRecoveryNamesTheMountsThatRemain(t *testing.T) {
 	if !slices.ContainsFunc(rec.Remaining, func(place string) bool { return strings.HasPrefix(place, p.VolumePath()) }) {
 		t.Errorf("%+v, %v", rec, err)
 	}
-	must(t, unix.Unmount(foreign, 0))
+	must(t, unmount(foreign))
 	if rec, err = o.Recover(t.Context(), p.UID, false); err != nil || len(rec.Remaining) != 0 {
 		t.Errorf("without it: %+v, %v", rec, err)
 	}

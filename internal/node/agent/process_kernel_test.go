@@ -395,7 +395,7 @@ func TestDataLossInARevokedMountIsReported(t *testing.T) {
 	stopped := n.supervisor.PID(p.UID + "/killed") // ignores the request to stop
 	pause(t, stopped)
 	// Unmounted by another process.
-	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "taken"), 0))
+	must(t, unmount(filepath.Join(treeOf(n.Node, p), "taken")))
 	p.Grant(in[0])
 	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 1 })
 	must(t, unix.Kill(stopped, unix.SIGKILL)) // as the supervisor does in the end
@@ -418,7 +418,7 @@ func TestAnOrphanedProcessIsStopped(t *testing.T) {
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.StopAgent()
 	// Unmounted by another process while no agent runs.
-	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
+	must(t, unmount(filepath.Join(treeOf(n.Node, p), "data")))
 	n.Restart()
 	p.AwaitStatus(isReady)
 	await.Until(t, "one process is left", func() bool { return len(n.supervisor.Children()) == 1 })
@@ -539,7 +539,7 @@ func TestAnExternalUnmountStopsTheMountsProcess(t *testing.T) {
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
-	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
+	must(t, unmount(filepath.Join(treeOf(n.Node, p), "data")))
 	p.Annotate(nil)
 	must(t, n.Agent.Resync(t.Context()))
 	p.Reconcile()

@@ -67,6 +67,6 @@ func TestAReadOnlyBucketCannotBeWrittenThroughAnotherMountOfItEither(t *testing.
 		if errors.Is(err, unix.EROFS) != (mode == grant.ReadOnly) {
 			t.Errorf("%s: writing returns %v", mode, err)
 		}
-		must(t, unix.Unmount(other, 0))
+		must(t, unmount(other))
 	}
 }

@@ -100,11 +100,11 @@ func TestARestartedAgentRepairsItsMounts(t *testing.T) {
 			must(t, unix.Mount("", filepath.Join(treeOf(n, p), "u2"), "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_NOSUID, ""))
 		}, []string{"u1"}},
 		"one was unmounted": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
-			must(t, unix.Unmount(filepath.Join(treeOf(n, p), "u1"), 0))
+			must(t, unmount(filepath.Join(treeOf(n, p), "u1")))
 		}, []string{"u2"}},
 		"one is another folder now": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			at := filepath.Join(treeOf(n, p), "u1")
-			must(t, unix.Unmount(at, 0))
+			must(t, unmount(at))
 			must(t, unix.Mount(n.MakeSharedDir("other", 0o755), at, "", unix.MS_BIND, ""))
 		}, []string{"u2"}},
 		"a foreign mount is in the tree": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
@@ -231,7 +231,7 @@ func TestAResyncRepairsExternalUnmounts(t *testing.T) {
 		must(t, p.Ctr.WriteFile(in+"u1/f", nil, 0o644))
 		must(t, p.Ctr.WriteFile(in+"u2/f", nil, 0o644))
 	}
-	must(t, unix.Unmount(filepath.Join(treeOf(n, p), "u1"), 0))
+	must(t, unmount(filepath.Join(treeOf(n, p), "u1")))
 	sweep()
 	must(t, unix.Unmount(p.VolumePath(), unix.MNT_DETACH))
 	sweep()
@@ -308,7 +308,7 @@ func TestAPublicationThatIsNotAReadOnlySlaveIsReplaced(t *testing.T) {
 			p.Grant()
 			p.MustReport(grant.StateReady, nil, nil)
 			before := mountsAt(t, p.VolumePath())
-			must(t, unix.Unmount(p.VolumePath(), 0))
+			must(t, unmount(p.VolumePath()))
 			fd, err := unix.OpenTree(unix.AT_FDCWD, treeOf(n, p), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 			must(t, err)
 			must(t, unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: planted.attrs, Propagation: planted.propagation}))
@@ -346,10 +346,10 @@ func TestAfterARebootMountsAreRecreatedOnceKubeletHasRestartedThePod(t *testing.
 	must(t, p.Ctr.Stop())
 	n.StopAgent()
 	for _, target := range []string{"u1", "u2"} {
-		must(t, unix.Unmount(filepath.Join(treeOf(n, p), target), 0))
+		must(t, unmount(filepath.Join(treeOf(n, p), target)))
 	}
-	must(t, unix.Unmount(p.VolumePath(), 0))
-	must(t, unix.Unmount(treeOf(n, p), 0))
+	must(t, unmount(p.VolumePath()))
+	must(t, unmount(treeOf(n, p)))
 	tearDown(t, p)
 	n.BootID = "boot-2"
 	n.Restart()

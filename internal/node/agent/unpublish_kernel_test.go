@@ -3,8 +3,6 @@ package agent_test
 import (
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -24,7 +22,7 @@ func (k *fasterKubelet) Unmount(dir *beneath.Dir, name string, lazy bool) error 
 		return k.Table.Unmount(dir, name, lazy)
 	}
 	k.came = true
-	if err := unix.Unmount(k.volume, 0); err != nil {
+	if err := unmount(k.volume); err != nil {
 		return err
 	}
 	return mnt.ErrBusy
