@@ -83,7 +83,8 @@ type Options struct {
 
 	// InPlace declares that the backend is modified in place, not by whole-file uploads. Writes are
 	// applied by fsync or close, partially if those fail, and other operations when they return.
-	// Nothing is applied later.
+	// Nothing is applied later. A fault may lose writes that were not yet applied, but the next
+	// fsync must then fail, however late it is called.
 	InPlace bool
 
 	// CloseNeedsWrite declares that closing a descriptor acknowledges nothing, and need not upload, unless
@@ -224,6 +225,7 @@ func (c *checker) injectFaults() {
 		c.history.event("a disturbance begins")
 		end := c.InjectFault(r)
 		c.wait(c.second + time.Duration(r.Int64N(int64(8*c.second))))
+		c.faults.beginRecovery()
 		end()
 		c.history.event("the disturbance ends")
 		c.faults.end(true)
@@ -260,6 +262,8 @@ type faultWindow struct {
 	mu             sync.Mutex
 	bad            bool
 	errors, stores time.Time // possible until then
+	isRecovering   bool      // the fault is being ended, so operations may already succeed
+	recoveredAt    time.Time // when the last fault ended
 }
 
 func (w *faultWindow) begin() {
@@ -268,10 +272,24 @@ func (w *faultWindow) begin() {
 	w.bad = true
 }
 
+func (w *faultWindow) beginRecovery() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isRecovering = true
+}
+
+// mayHaveRecoveredSince reports whether the filesystem may have recovered from a fault after t.
+func (w *faultWindow) mayHaveRecoveredSince(t time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.isRecovering || t.Before(w.recoveredAt)
+}
+
 func (w *faultWindow) end(grace bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.bad = false
+	w.bad, w.isRecovering = false, false
+	w.recoveredAt = time.Now()
 	w.stores = time.Now().Add(w.grace)
 	if now := time.Now(); grace {
 		w.errors = w.stores

@@ -26,6 +26,8 @@ type worker struct {
 	linked  bool   // it may be there still
 	open    []*descriptor
 	seen    int64 // how many restarts this worker knows of
+
+	lastRecoveryCheck time.Time // the last call of syncAfterFault
 }
 
 func newWorker(c *checker, number int) *worker {
@@ -63,6 +65,7 @@ func (c *worker) work() {
 			c.restarted()
 			continue
 		}
+		c.syncAfterFault()
 		c.step()
 	}
 }
@@ -101,11 +104,30 @@ func (c *worker) restarted() {
 	c.compare()
 }
 
+// syncAfterFault finds out whether a fault has lost unacknowledged writes, if the filesystem writes in
+// place. Either fsync fails, or the backend must have all of them. Until then the model cannot know what
+// a read or a close of such a file should return.
+func (c *worker) syncAfterFault() {
+	previous := c.lastRecoveryCheck
+	c.lastRecoveryCheck = time.Now()
+	if !c.InPlace || !c.faults.mayHaveRecoveredSince(previous) {
+		return
+	}
+	for _, d := range c.open {
+		hasUnacknowledgedWrites := len(d.file.were) > 0
+		if d.write && hasUnacknowledgedWrites && !d.file.broken {
+			d.file.broken = true // lets this fsync fail; its success clears the flag
+			c.flushed(d, c.through(d, call{Do: "fsync"}))
+		}
+	}
+}
+
 // finish closes and compares everything.
 func (c *worker) finish() {
 	if c.seen != c.served.Load() {
 		c.restarted()
 	}
+	c.syncAfterFault()
 	for _, d := range slices.Clone(c.open) {
 		c.close(d)
 	}

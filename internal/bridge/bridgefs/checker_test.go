@@ -42,6 +42,28 @@ func (c *chain) options(t *testing.T) fscheck.Options {
 	}
 }
 
+// outageOptions adds network outages that may outlast the stall timeout.
+func (c *chain) outageOptions(t *testing.T) fscheck.Options {
+	o := c.options(t)
+	// The laptop closes its files after the stall timeout, and one that was removed is gone then.
+	o.MayRefuse = func(operation string, err syscall.Errno) bool {
+		return strings.HasSuffix(operation, " removed") && err == syscall.ESTALE
+	}
+	// A failed handshake and the backoff can delay the reconnect by more than the checker's grace
+	// period. Other tests limit that delay.
+	o.InjectFault = func(r *rand.Rand) (end func()) {
+		restore := c.interrupt(r)
+		return func() {
+			restore()
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			// If the mount stays disconnected, the checker reports the calls that fail.
+			_ = await.Poll(ctx, "the mount has reconnected", func() error { return syscall.Statfs(c.mount, &syscall.Statfs_t{}) })
+		}
+	}
+	return o
+}
+
 // notifyDelay is how long the checker allows the mount to be stale after an edit, on a busy machine too. It cannot use
 // awaitNotifications, because its edits go on during outages.
 const notifyDelay = 200 * time.Millisecond
@@ -74,24 +96,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	t.Run("outages that outlast the stall timeout", func(t *testing.T) {
 		t.Parallel()
 		c := start(t, 2*time.Millisecond, stallTimeout(time.Second))
-		o := c.options(t)
-		// The laptop closes its files after the stall timeout, and one that was removed is gone then.
-		o.MayRefuse = func(operation string, err syscall.Errno) bool {
-			return strings.HasSuffix(operation, " removed") && err == syscall.ESTALE
-		}
-		// A failed handshake and the backoff can delay the reconnect by more than the checker's grace
-		// period. Other tests limit that delay.
-		o.InjectFault = func(r *rand.Rand) (end func()) {
-			restore := c.interrupt(r)
-			return func() {
-				restore()
-				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-				defer cancel()
-				// If the mount stays disconnected, the checker reports the calls that fail.
-				_ = await.Poll(ctx, "the mount has reconnected", func() error { return syscall.Statfs(c.mount, &syscall.Statfs_t{}) })
-			}
-		}
-		fscheck.Check(t, o)
+		fscheck.Check(t, c.outageOptions(t))
 	})
 	t.Run("without a watcher", func(t *testing.T) {
 		t.Parallel()
@@ -145,4 +150,24 @@ func (c *chain) interrupt(r *rand.Rand) (end func()) {
 		proxy.Freeze()
 	}
 	return proxy.Restore
+}
+
+// The workers stop early in the outage, so they learn only after the reconnect which writes were lost.
+//
+//soak:also bridge
+func TestWritesThatAreQueuedThroughAnOutageAreStoredOrReportedLost(t *testing.T) {
+	t.Parallel()
+	c := start(t, 2*time.Millisecond, stallTimeout(time.Second))
+	o := c.outageOptions(t)
+	o.Workers, o.Processes, o.WriteBackend, o.Duration = 32, 32, nil, time.Second
+	injectFault := o.InjectFault
+	o.InjectFault = func(r *rand.Rand) (end func()) {
+		await.SimulatedLatency(o.Duration / 2) // the workers open files
+		restore := injectFault(r)
+		return func() {
+			await.Expiry(2 * c.folder.StallTimeout)
+			restore()
+		}
+	}
+	fscheck.Check(t, o)
 }
