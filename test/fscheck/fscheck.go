@@ -201,6 +201,12 @@ func (c *checker) together(all []*worker, do func(*worker)) {
 // fail reports the first failure and ends the calling goroutine.
 func (c *checker) fail(about *name, f *file, format string, args ...any) {
 	c.t.Helper()
+	c.failOnNames([]*name{about}, f, format, args...)
+}
+
+// failOnNames is fail for a call whose result depends on several names, such as a rename. It prints the history of all.
+func (c *checker) failOnNames(about []*name, f *file, format string, args ...any) {
+	c.t.Helper()
 	if c.failed.CompareAndSwap(false, true) {
 		c.t.Errorf("fscheck: seed %d: "+format+"\n%s", append(append([]any{c.Seed}, args...), c.history.of(about, f))...)
 	}

@@ -89,9 +89,9 @@ func (s *history) concerns(e *entry, f *file) {
 	e.files = append(e.files, f)
 }
 
-// of returns the last operations on a name or a file, without those that failed and would have
+// of returns the last operations on some names or a file, without those that failed and would have
 // changed nothing.
-func (s *history) of(n *name, f *file) string {
+func (s *history) of(names []*name, f *file) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var lines []string
@@ -100,7 +100,8 @@ func (s *history) of(n *name, f *file) string {
 		if e.result == syscall.ENOTCONN.Error() && slices.Contains(idle, e.call.Do) && e.call.Flags&(os.O_CREATE|os.O_TRUNC) == 0 {
 			continue
 		}
-		if e.event != "" || n != nil && slices.Contains(e.names, n) || f != nil && slices.Contains(e.files, f) {
+		hasName := slices.ContainsFunc(names, func(n *name) bool { return n != nil && slices.Contains(e.names, n) })
+		if e.event != "" || hasName || f != nil && slices.Contains(e.files, f) {
 			lines = append(lines, e.String())
 		}
 		if len(lines) == printed {

@@ -182,10 +182,9 @@ func (c *worker) do(p int, q call, names []*name, files []*file, right ...syscal
 	if len(right) == 0 {
 		right = []syscall.Errno{0}
 	}
-	var n *name
 	var f *file
-	if len(names) > 0 {
-		n, f = names[0], files[0]
+	if len(files) > 0 {
+		f = files[0]
 	}
 	operation, refusing := q.Do, false
 	if q.Path == "" {
@@ -216,7 +215,7 @@ func (c *worker) do(p int, q call, names []*name, files []*file, right ...syscal
 	start := time.Now()
 	a, err := c.processes[p].do(q)
 	if err != nil {
-		c.fail(n, f, "%s: %v", e.call, err)
+		c.failOnNames(names, f, "%s: %v", e.call, err)
 	}
 	r := result{response: a, entry: e, process: p, start: start}
 	if len(q.Data) > 0 {
@@ -231,7 +230,7 @@ func (c *worker) do(p int, q call, names []*name, files []*file, right ...syscal
 		r.refused = true
 	case a.Errno != 0 && (c.faults.mayFail(start) || refusing || c.seen != c.served.Load() || c.MayFail != nil && c.MayFail(operation, a.Errno)):
 	default:
-		c.fail(n, f, "%s: %s; right is %s", e.call, outcome(q, a), errnoNames(right))
+		c.failOnNames(names, f, "%s: %s; right is %s", e.call, outcome(q, a), errnoNames(right))
 	}
 	return r
 }
