@@ -15,7 +15,7 @@ import (
 // Meanwhile this mount hides the objects, as the rename's result promises.
 type renameCleanup struct {
 	batches [][]*objectstore.Source // deleted one after the other
-	intent  *objectstore.Temporary  // see dirRename.intent; it is removed last, and is nil for a file
+	intent  *objectstore.Temporary  // see renameIntent; it is removed last, and is nil for a file
 }
 
 // run calls deleteSource for all objects, and stops at the first batch that fails. It does not need f.mu.

@@ -1,10 +1,7 @@
 package main
 
 import (
-	"crypto/sha256"
 	"errors"
-	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -181,9 +178,8 @@ type dirRename struct {
 	ifExists existsPolicy
 	objects  objectTree         // those to be moved
 	batches  [][]*renamedObject // see copyOrder
-	// intent is a hidden object that exists while the rename is incomplete. A rename into a directory that has objects
-	// succeeds only if it finds its own intent, and so resumes an interrupted attempt.
-	intent *objectstore.Temporary
+	intent   renameIntent
+	phase    renamePhase // the one in which this attempt started
 }
 
 // objectTree holds the objects of a directory, by the rest of their path. That starts with a slash.
@@ -249,21 +245,6 @@ func (t objectTree) entries() int {
 	return len(t)
 }
 
-// intentName identifies a rename by its two directories, and the files that are in either. That stays the
-// same while files are copied and deleted, but not if another program changes a directory.
-func (r *dirRename) intentName(existing objectTree) string {
-	all := maps.Clone(existing)
-	maps.Copy(all, r.objects)
-	sum := sha256.New()
-	fmt.Fprintf(sum, "%q%q", r.from, r.to)
-	for _, rest := range slices.Sorted(maps.Keys(all)) {
-		if !all[rest].isMarker() {
-			fmt.Fprintf(sum, "%q%d", rest, all[rest].Size)
-		}
-	}
-	return fmt.Sprintf("rename-%x", sum.Sum(nil))
-}
-
 // begin lists the objects and creates the new directory, or resumes an interrupted rename.
 func (r *dirRename) begin() error {
 	existing, err := r.list(r.to)
@@ -284,32 +265,28 @@ func (r *dirRename) begin() error {
 	case len(existing) > 0 && r.ifExists == failIfExists:
 		return syscall.EEXIST
 	}
-	r.intent = r.store.SharedTemporary(r.intentName(existing))
+	// The marker comes before the intent, so that a rename that loses the race for the name has nothing to resume.
+	if len(existing) == 0 {
+		if err := createMarker(r.store, r.to); err != nil {
+			return err
+		}
+	}
+	r.intent, err = newRenameIntent(r.store, r.from, r.to)
+	if err != nil {
+		return err
+	}
 	if existing.entries() > 0 {
 		return r.resume(existing)
 	}
-	err = objectstore.RetryIdempotent(func() error {
-		_, err := r.intent.Put(io.NewSectionReader(strings.NewReader(""), 0, 0))
-		return err
-	})
-	// Credentials for one directory may not write the intent. They can still rename, but not resume.
-	if err != nil && !objectstore.IsAccessDenied(err) {
-		return err
-	}
-	if hasMarker := len(existing) > 0; hasMarker {
-		return nil
-	}
-	return createMarker(r.store, r.to)
+	r.phase = copyPhase
+	return r.intent.record(copyPhase, r.objects)
 }
 
 // resume adopts the copies of an interrupted rename. It returns ENOTEMPTY if the new directory has anything else.
-func (r *dirRename) resume(existing objectTree) error {
-	intent, err := r.store.FirstPath(r.intent.Path)
-	if err != nil && !objectstore.IsAccessDenied(err) {
+func (r *dirRename) resume(existing objectTree) (err error) {
+	r.phase, err = r.intent.interruptedPhase(r.objects, existing)
+	if err != nil {
 		return err
-	}
-	if intent == "" {
-		return syscall.ENOTEMPTY
 	}
 	return objectstore.ForEach(slices.Collect(maps.Keys(existing)), func(rest string) error {
 		if o := r.objects[rest]; o != nil && !o.isMarker() {
@@ -350,7 +327,20 @@ func (r *dirRename) copyAll(stored map[string]time.Time) error {
 			return err
 		}
 	}
-	return nil
+	if r.phase == deletePhase {
+		return nil // the interrupted attempt has recorded all copies, also those whose sources are gone
+	}
+	return r.intent.record(deletePhase, r.copies())
+}
+
+// copies returns the objects that this attempt has copied or adopted.
+func (r *dirRename) copies() objectTree {
+	tree := objectTree{}
+	for rest, o := range r.objects {
+		copied := objectstore.Object{Path: r.newPath(o), Entry: objectstore.Entry{Version: o.copied}}
+		tree[rest] = &renamedObject{Object: copied}
+	}
+	return tree
 }
 
 // copy creates one object under the new name, unless it is already there.
@@ -383,7 +373,7 @@ func (r *dirRename) copy(o *renamedObject) (err error) {
 // cleanup returns the cleanup for the copied objects. It deletes in the reverse order, so the old directory
 // does not look complete either.
 func (r *dirRename) cleanup() *renameCleanup {
-	c := &renameCleanup{intent: r.intent}
+	c := &renameCleanup{intent: r.intent.object}
 	for _, batch := range slices.Backward(r.batches) {
 		var sources []*objectstore.Source
 		for _, o := range batch {

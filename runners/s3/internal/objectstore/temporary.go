@@ -8,7 +8,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 )
 
@@ -52,6 +54,27 @@ func (s *Store) SharedTemporary(name string) *Temporary {
 // server could still execute it after [Remove].
 func (t *Temporary) Put(content *io.SectionReader) (Version, error) {
 	return t.store.putObject(context.Background(), t.Path, content, nil, condition{})
+}
+
+// maxGetSize is how many bytes [Temporary.Get] reads at most.
+const maxGetSize = 1 << 10
+
+// Get downloads a small object, and returns its time in whole seconds. If the object does not exist, both results are zero.
+func (t *Temporary) Get() (content string, modified time.Time, err error) {
+	s := t.store
+	out, err := s.client.GetObject(context.Background(), &s3.GetObjectInput{Bucket: &s.Bucket, Key: s.key(t.Path)})
+	if codeOf(err) == "NoSuchKey" {
+		return "", time.Time{}, nil
+	}
+	if err != nil {
+		return "", time.Time{}, err
+	}
+	defer out.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(out.Body, maxGetSize))
+	if err != nil {
+		return "", time.Time{}, err
+	}
+	return string(body), aws.ToTime(out.LastModified), nil
 }
 
 // Remove aborts uploads and deletes objects. Those for which that fails are left to [Store.RemoveAbandoned].
