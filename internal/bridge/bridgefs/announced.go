@@ -134,6 +134,13 @@ func (t *nodeTable) markAllDirty() {
 	}
 }
 
+// markDirDirty queues one directory, if it is tracked.
+func (t *nodeTable) markDirDirty(dir *node) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.markDirtyLocked(dir)
+}
+
 func (t *nodeTable) markDirtyLocked(dir *node) {
 	if dir != nil && dir.announced != nil {
 		t.dirty[dir] = true

@@ -36,6 +36,9 @@ func until(stop <-chan struct{}) caller { return caller{stop, func() bool { retu
 // SA_RESTART says. Git's progress timer must not end a checkout, but Ctrl-C must. If the process is in
 // another PID namespace, as in a Pod, the signal is unknown, and counts only in a long stall.
 func (f *filesystem) caller(signaled <-chan struct{}, in *fuse.InHeader) caller {
+	if f.replayer.hasSent(in) {
+		return f.replayerCaller()
+	}
 	pid := in.Pid
 	return caller{signaled, func() bool {
 		if f.sharesPIDNamespace && pid != 0 {

@@ -73,6 +73,7 @@ type filesystem struct {
 	uid, gid           uint32
 	writeBudget        *semaphore.Weighted // limits the bytes of writes in flight
 	retries            sync.Map            // a *pathRetry by thread ID
+	replayer           replayerThread
 
 	// mu guards lastFh, handles, lastDirChange and stale.
 	mu            sync.Mutex

@@ -36,7 +36,6 @@ type replayFS struct {
 	fuse.RawFileSystem
 	fs           *filesystem
 	token        string                 // a random name, which the replayer looks up to identify its thread
-	thread       atomic.Uint32          // of the replayer; 0 if unknown
 	current      atomic.Pointer[replay] // the latest replay; never nil
 	placeholders atomic.Uint64          // how many placeholder node IDs have been used
 
@@ -44,6 +43,32 @@ type replayFS struct {
 	socket *os.File
 	calls  *gob.Encoder
 	err    error // not nil once the replayer has exited
+}
+
+// replayerThread is the thread that makes the replayer's system calls.
+type replayerThread struct {
+	id             atomic.Uint32 // 0 if unknown
+	wasInterrupted atomic.Bool   // a request of the current replay has stopped waiting for the client
+}
+
+func (t *replayerThread) hasSent(in *fuse.InHeader) bool {
+	return in.Pid != 0 && in.Pid == t.id.Load()
+}
+
+// replayerCaller returns the caller of the replayer's requests, which is interrupted as soon as the client is silent.
+//
+// The kernel locks a directory during a replay, and not even SIGKILL ends another process's wait for that lock. So a
+// replay must not wait through an outage. It fails instead, and is repeated afterwards.
+func (f *filesystem) replayerCaller() caller {
+	always := make(chan struct{})
+	close(always)
+	return caller{signaled: always, mustStop: func() bool {
+		isSilent := f.remote.silence() >= maxSilence
+		if isSilent {
+			f.replayer.wasInterrupted.Store(true)
+		}
+		return isSilent
+	}}
 }
 
 // replay is one system call of the replayer.
@@ -85,7 +110,7 @@ func (r *replayFS) run(ctx context.Context, log io.Writer) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(5 * time.Second):
-		r.thread.Store(0)
+		r.fs.replayer.id.Store(0)
 		fmt.Fprintln(log, "warning: file watchers get no events for the computer's changes, because the replayer is not running: let them poll")
 	}
 }
@@ -150,10 +175,14 @@ func (r *replayFS) isModified(sess *session, d dentry, attr *wire.Attributes, is
 	return !isLatest
 }
 
-// call has the replayer make one system call on an entry, and waits for its end.
+// call has the replayer make one system call on an entry, and waits for its end. During an outage it first waits for the
+// client, while the kernel holds no lock for it.
 func (r *replayFS) call(op replayer.Op, dir *node, name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if _, err := r.fs.remote.ready(caller{}); err != nil {
+		return // the next session marks all directories as dirty
+	}
 	at, ok := r.fs.Path(dir.nodeID)
 	if !ok || r.err != nil || r.fs.sandboxOnly.Shadows(dir.fileID, name) {
 		return
@@ -164,17 +193,20 @@ func (r *replayFS) call(op replayer.Op, dir *node, name string) {
 		return
 	}
 	_, r.err = r.socket.Read(make([]byte, 1))
+	if r.fs.replayer.wasInterrupted.Swap(false) {
+		r.fs.nodes.markDirDirty(dir)
+	}
 }
 
 func (r *replayFS) isReplayer(in *fuse.InHeader) bool {
-	return in.Pid != 0 && in.Pid == r.thread.Load()
+	return r.fs.replayer.hasSent(in)
 }
 
 // Lookup implements [fuse.RawFileSystem]. It shows the replayer an entry as it was before the change. The
 // kernel holds the directory's lock, so the sandbox's own changes have all been announced.
 func (r *replayFS) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	if name == r.token && in.Pid != 0 {
-		r.thread.Store(in.Pid)
+		r.fs.replayer.id.Store(in.Pid)
 		return fuse.Status(replayer.Recognized)
 	}
 	s := r.RawFileSystem.Lookup(cancel, in, name, out)
@@ -212,7 +244,7 @@ func (r *replayFS) fillRemoved(old version, out *fuse.EntryOut) {
 	out.NodeId = firstPlaceholder + r.placeholders.Add(1)
 	if n := f.nodes.retain(old.id); n != nil {
 		out.NodeId = n.nodeID
-		if current, err := f.stat(caller{}, n); err == nil { // it is open, or has another name
+		if current, err := f.stat(f.replayerCaller(), n); err == nil { // it is open, or has another name
 			attr = current
 		}
 	}
@@ -255,7 +287,7 @@ func (r *replayFS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse
 	}
 	current := r.current.Load()
 	sess := r.fs.remote.current()
-	attr, err := r.fs.stat(caller{}, r.fs.nodes.get(in.NodeId))
+	attr, err := r.fs.stat(r.fs.replayerCaller(), r.fs.nodes.get(in.NodeId))
 	if err != nil || sess == nil {
 		return errObsolete
 	}

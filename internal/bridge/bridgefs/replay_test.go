@@ -3,15 +3,19 @@ package bridgefs_test
 import (
 	"encoding/gob"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/bridge/bridgefs"
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/internal/bridge/replayer"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -68,6 +72,71 @@ func TestAnIdleWatcherGetsTheChangesDuringAndAfterAnOutage(t *testing.T) {
 		sh(t, c.laptop, "rm src/f")
 		w.Await("delete src/f")
 	})
+}
+
+// replayGate delays a call of the replayer.
+type replayGate struct {
+	isArmed     atomic.Bool // set it to hold the next call
+	isHeld      atomic.Bool
+	release     chan struct{} // close it to let the call proceed
+	hasReturned atomic.Bool
+}
+
+// insert returns an option that puts the gate between the daemon and its replayer.
+func (g *replayGate) insert(t *testing.T) option {
+	return func(_ *chain, o *bridgefs.Options) {
+		toReplayer := o.Replayer
+		daemonEnd, toDaemon, err := replayer.SocketPair()
+		must(t, err)
+		o.Replayer = daemonEnd
+		go forward(toDaemon, toReplayer, func() { g.hasReturned.Store(g.isHeld.Load()) })
+		go func() {
+			defer toReplayer.Close()
+			defer toDaemon.Close()
+			forward(toReplayer, toDaemon, func() {
+				if g.isArmed.Load() {
+					g.isHeld.Store(true)
+					<-g.release
+				}
+			})
+			_ = unix.Shutdown(int(toReplayer.Fd()), unix.SHUT_RDWR) // Close would not end the other goroutine's read
+		}()
+	}
+}
+
+// forward copies a stream until it ends, and calls beforeWrite for each piece.
+func forward(to io.Writer, from io.Reader, beforeWrite func()) {
+	buffer := make([]byte, 4096)
+	for {
+		n, err := from.Read(buffer)
+		if err != nil {
+			return
+		}
+		beforeWrite()
+		if _, err := to.Write(buffer[:n]); err != nil {
+			return
+		}
+	}
+}
+
+// The kernel locks a directory during a replay, and not even SIGKILL ends another process's wait for that lock.
+func TestAReplayDoesNotLockItsDirectoryThroughAnOutage(t *testing.T) {
+	t.Parallel()
+	gate := &replayGate{release: make(chan struct{})}
+	c := start(t, 2*time.Millisecond, stallTimeout(time.Hour), manyCachedFiles, gate.insert(t))
+	sh(t, c.mount, "ls")
+	w := bridgetest.Watch(t, c.mount, ".")
+	sh(t, c.laptop, "mkdir first")
+	w.Await("create first") // the daemon now knows the replayer's thread
+	gate.isArmed.Store(true)
+	sh(t, c.laptop, "mkdir added")
+	await.Until(t, "a replay has started", gate.isHeld.Load)
+	c.far.Freeze()
+	await.Expiry(1500 * time.Millisecond) // the mount no longer uses its cache
+	close(gate.release)
+	await.Until(t, "the replay has ended", gate.hasReturned.Load)
+	c.far.Restore()
+	w.Await("create added")
 }
 
 //soak:also bridge
