@@ -20,6 +20,7 @@ import (
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/rest"
 	toolscache "k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/util/workqueue"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
@@ -110,21 +111,38 @@ func startCluster(t *testing.T) cluster {
 }
 
 // runFakeAgents reports a status for each grant. It watches, because polling all Pods would cost the API server more
-// than the tests themselves do. A failed report is retried at the next resync, and holds up no other Pod: some tests
-// make their Pods unpatchable for good.
+// than the tests themselves do. A failed report is retried, and holds up no other Pod: some tests make their Pods
+// unpatchable for good.
+//
+// The retries use a work queue, which holds each Pod once. An informer's resyncs would pile up on a slow machine, and
+// delay each change of a Pod more than the one before.
 func (c cluster) runFakeAgents(ctx context.Context) {
+	queue := workqueue.NewTypedDelayingQueue[toolscache.ObjectName]()
+	context.AfterFunc(ctx, queue.ShutDown)
+	enqueue := func(p any) { queue.Add(toolscache.MetaObjectToName(p.(*corev1.Pod))) }
+
 	pods := c.api().Pods(metav1.NamespaceAll)
-	report := func(p any) { _ = c.reportStatus(ctx, p.(*corev1.Pod).DeepCopy()) }
-	_, informer := toolscache.NewInformerWithOptions(toolscache.InformerOptions{
+	store, informer := toolscache.NewInformerWithOptions(toolscache.InformerOptions{
 		ListerWatcher: &toolscache.ListWatch{
 			ListWithContextFunc:  func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return pods.List(ctx, o) },
 			WatchFuncWithContext: pods.Watch,
 		},
-		ObjectType:   &corev1.Pod{},
-		ResyncPeriod: time.Second,
-		Handler:      toolscache.ResourceEventHandlerFuncs{AddFunc: report, UpdateFunc: func(_, p any) { report(p) }},
+		ObjectType: &corev1.Pod{},
+		Handler:    toolscache.ResourceEventHandlerFuncs{AddFunc: enqueue, UpdateFunc: func(_, p any) { enqueue(p) }},
 	})
-	informer.RunWithContext(ctx)
+	go informer.RunWithContext(ctx)
+
+	for {
+		name, isShutDown := queue.Get()
+		if isShutDown {
+			return
+		}
+		p, exists, _ := store.GetByKey(name.String()) // a store in memory returns no error
+		if exists && c.reportStatus(ctx, p.(*corev1.Pod).DeepCopy()) != nil {
+			queue.AddAfter(name, time.Second)
+		}
+		queue.Done(name)
+	}
 }
 
 // reportStatus writes the status of a Pod's grant, unless it is up to date or the Pod's node is away.
