@@ -97,6 +97,8 @@ func executesLate(t *testing.T, s *server, matches func(*http.Request) bool) (ur
 	}))
 	t.Cleanup(proxy.Close)
 	return proxy.URL, func() *httptest.ResponseRecorder {
+		t.Helper()
+		await.Until(t, "the request that is to be executed late has been sent", func() bool { return len(late) > 0 })
 		resp := httptest.NewRecorder()
 		p.ServeHTTP(resp, <-late)
 		return resp

@@ -138,9 +138,11 @@ func TestStoresDoNotLetAStaleIntentMergeTwoDirectories(t *testing.T) {
 				await.Expiry(time.Second) // the resolution of S3's times
 			}
 			must(t, m.shell(c.then))
-			before := p.listKeys()
+			// A slow probe is still creating and removing its objects.
+			listKeys := func() []string { return slices.DeleteFunc(p.listKeys(), isProbeKey) }
+			before := listKeys()
 			wantNotEmpty(t, syscall.Rename(m.path("old"), m.path("new")))
-			if after := p.listKeys(); !slices.Equal(after, before) {
+			if after := listKeys(); !slices.Equal(after, before) {
 				t.Errorf("the bucket had %q, and now has %q", before, after)
 			}
 		})
