@@ -1,4 +1,4 @@
-// Package await is the only place where a test lets time pass. It imports only the standard library.
+// Package await is the only place where a test lets time pass. It depends on no other module.
 //
 // Choose the first of these that is possible:
 //
@@ -9,6 +9,8 @@
 //     first has been processed. Only where no such barrier exists, use [Throughout].
 //  5. For a deadline in the kernel or in another process, use [Expiry].
 //
+// The default timeout of two minutes is longer under the race detector: see [race.TimeFactor].
+//
 // [SimulatedLatency] waits for nothing: it makes a fake or a workload slow.
 package await
 
@@ -18,11 +20,13 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/race"
 )
 
 const (
 	// defaultTimeout is reached only by a test that fails, so it allows for a heavily loaded machine.
-	defaultTimeout = 2 * time.Minute
+	defaultTimeout = 2 * time.Minute * race.TimeFactor
 
 	minInterval = time.Millisecond
 	maxInterval = 50 * time.Millisecond
