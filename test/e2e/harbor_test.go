@@ -56,6 +56,6 @@ func pushHarborImages(t *testing.T) {
 	} {
 		layer, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), image.base+".tar"))
 		must(t, err)
-		pushConfigured(t, "library/"+image.name, "v1", layer, `{"Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"], `+image.settings+`}`)
+		pushLayers(t, "library/"+image.name, "v1", `{"Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"], `+image.settings+`}`, layer)
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -104,8 +106,8 @@ func callRegistry(ctx context.Context, method, url, mediaType string, body []byt
 type pushedImage struct{ reference, digest string }
 
 // pushTools pushes an image that no Pod runs. It has the program bin/busybox, the file VERSION, and the directory
-// work, which belongs to the tenants' user.
-func pushTools(t *testing.T, repository, version string) pushedImage {
+// work, which belongs to the tenants' user. further are layers above those files.
+func pushTools(t *testing.T, repository, version string, further ...[]byte) pushedImage {
 	t.Helper()
 	busybox, err := os.ReadFile(filepath.Join(programsDir(), "busybox"))
 	must(t, err)
@@ -122,23 +124,35 @@ func pushTools(t *testing.T, repository, version string) pushedImage {
 	add("work/", 0o755, tenantUID, nil)
 	add("work/settings", 0o644, tenantUID, []byte("default\n"))
 	must(t, archive.Close())
-	return pushImage(t, repository, "v1", layer.Bytes())
+	return pushLayers(t, repository, "v1", "{}", append([][]byte{layer.Bytes()}, further...)...)
+}
+
+// layerOf returns a layer of empty files that belong to root.
+func layerOf(t *testing.T, names ...string) []byte {
+	t.Helper()
+	var layer bytes.Buffer
+	archive := tar.NewWriter(&layer)
+	for _, name := range names {
+		must(t, archive.WriteHeader(&tar.Header{Name: name, Mode: 0o644}))
+	}
+	must(t, archive.Close())
+	return layer.Bytes()
 }
 
 func blobDigest(content []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(content)) }
 
-// pushImage pushes an image of one uncompressed layer.
-func pushImage(t *testing.T, repository, tag string, layer []byte) pushedImage {
+// pushLayers pushes an image of uncompressed layers, the lowest first. settings is the JSON of its Env, WorkingDir and so on.
+func pushLayers(t *testing.T, repository, tag, settings string, layers ...[]byte) pushedImage {
 	t.Helper()
-	return pushConfigured(t, repository, tag, layer, "{}")
-}
-
-// pushConfigured pushes an image of one uncompressed layer. settings is the JSON of its Env, WorkingDir and so on.
-func pushConfigured(t *testing.T, repository, tag string, layer []byte, settings string) pushedImage {
-	t.Helper()
-	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": %s, "rootfs": {"type": "layers", "diff_ids": [%q]}}`,
-		runtime.GOARCH, settings, blobDigest(layer))
-	return pushManifest(t, repository, tag, blob{"application/vnd.oci.image.config.v1+json", config}, blob{"application/vnd.oci.image.layer.v1.tar", layer})
+	var diffIDs []string
+	var blobs []blob
+	for _, layer := range layers {
+		diffIDs = append(diffIDs, strconv.Quote(blobDigest(layer)))
+		blobs = append(blobs, blob{"application/vnd.oci.image.layer.v1.tar", layer})
+	}
+	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": %s, "rootfs": {"type": "layers", "diff_ids": [%s]}}`,
+		runtime.GOARCH, settings, strings.Join(diffIDs, ", "))
+	return pushManifest(t, repository, tag, blob{"application/vnd.oci.image.config.v1+json", config}, blobs...)
 }
 
 // pushArtifact pushes one file, as `oras push` does.
@@ -153,7 +167,7 @@ type blob struct {
 }
 
 // pushManifest follows the OCI distribution specification.
-func pushManifest(t *testing.T, repository, tag string, config, layer blob) pushedImage {
+func pushManifest(t *testing.T, repository, tag string, config blob, layers ...blob) pushedImage {
 	t.Helper()
 	ctx := within(t, time.Minute)
 	upload := func(b blob) (descriptor string) {
@@ -163,8 +177,12 @@ func pushManifest(t *testing.T, repository, tag string, config, layer blob) push
 		must(t, err)
 		return fmt.Sprintf(`{"mediaType": %q, "digest": %q, "size": %d}`, b.mediaType, blobDigest(b.content), len(b.content))
 	}
+	var descriptors []string
+	for _, layer := range layers {
+		descriptors = append(descriptors, upload(layer))
+	}
 	const mediaType = "application/vnd.oci.image.manifest.v1+json"
-	manifest := fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`, mediaType, upload(config), upload(layer))
+	manifest := fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`, mediaType, upload(config), strings.Join(descriptors, ", "))
 	stored, err := callRegistry(ctx, http.MethodPut, registryURL(repository+"/manifests/"+tag), mediaType, manifest)
 	must(t, err)
 	return pushedImage{registryHost + "/" + repository + ":" + tag, stored.Get("Docker-Content-Digest")}

@@ -128,12 +128,14 @@ func pushTinyImage(t *testing.T) {
 		add(tar.Header{Name: name, Typeflag: tar.TypeSymlink, Linkname: target}, "")
 	}
 	must(t, archive.Flush())
-	pushConfigured(t, "library/tiny", "v1", layer.Bytes(), `{"Env": ["PATH=/opt/bin:/bin", "FLAVOR=tiny"], "WorkingDir": "/srv/app"}`)
+	// Like most images, it has several layers. The last one deletes the file that the second one adds.
+	pushLayers(t, "library/tiny", "v1", `{"Env": ["PATH=/opt/bin:/bin", "FLAVOR=tiny"], "WorkingDir": "/srv/app"}`,
+		layer.Bytes(), layerOf(t, "srv/app/deleted"), layerOf(t, "srv/app/.wh.deleted"))
 
 	add(tar.Header{Name: "models/", Uid: 70, Gid: 70}, "")
 	add(tar.Header{Name: "models/weights"}, "42\n")
 	must(t, archive.Close())
-	pushConfigured(t, "library/models", "v1", layer.Bytes(), `{"Env": ["PATH=/bin"], "User": "db"}`)
+	pushLayers(t, "library/models", "v1", `{"Env": ["PATH=/bin"], "User": "db"}`, layer.Bytes())
 }
 
 // pushAssets pushes the images of tools/root-assets.
@@ -144,7 +146,7 @@ func pushAssets(t *testing.T) {
 		must(t, err)
 		config, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), name+".json"))
 		must(t, err)
-		pushConfigured(t, "library/"+name, "v1", layer, string(config))
+		pushLayers(t, "library/"+name, "v1", string(config), layer)
 	}
 }
 

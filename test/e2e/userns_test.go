@@ -21,6 +21,9 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
+// toolsLayers is the number of layers that each add a file to the directory layers of a usernsWorld's image.
+const toolsLayers = 50
+
 // usernsWorld is a world that serves every kind but nfs, which test/nfs covers.
 type usernsWorld struct {
 	*holderWorld
@@ -66,7 +69,12 @@ func newUsernsWorld(t *testing.T) *usernsWorld {
 	must(t, os.Mkdir(w.laptop.dir, 0o755))
 	must(t, os.WriteFile(filepath.Join(w.laptop.dir, "chapter"), []byte("one\n"), 0o644))
 	startRegistries(t)
-	w.tools = pushTools(t, "tools", "1.0")
+	// containerd names the layers of so deep an image by relative paths.
+	var layers [][]byte
+	for i := range toolsLayers {
+		layers = append(layers, layerOf(t, fmt.Sprint("layers/", i)))
+	}
+	w.tools = pushTools(t, "tools", "1.0", layers...)
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,
 		"--docker-server="+registryHost, "--docker-username="+registryUser, "--docker-password="+registryPassword)
 	w.install(t, append(w.gitValues(), "profile=", "controller.replicas=1", "credentials=true", "driver.gatewayOnly=false",
@@ -160,6 +168,7 @@ func kindsInUserNamespaces(t *testing.T, w *usernsWorld) {
 			"cat bucket/user code/README.md mnist/train tools/VERSION data/train", "new\nread me\ntrain\n1.0\ntrain\nmore\n")
 		w.wantOutput(t, p, "cd "+inPod+"; stat -L -c %u:%g ada ada/user disk disk/user bucket/user app/README.md code/README.md mnist/train keys/* | uniq; stat -c %u tools/work cow/work",
 			fmt.Sprintf("1000:100\n%d\n%[1]d\n", tenantUID))
+		w.wantOutput(t, p, "cd "+inPod+"; ls tools/layers | wc -l; ls cow/layers | wc -l", fmt.Sprintf("%d\n%[1]d\n", toolsLayers))
 		w.wantOutput(t, p, "cd "+inPod+"; for dir in . code mnist tools keys; do touch $dir/new 2>&1 | grep -c Read-only; done | uniq", "1\n")
 	}
 	w.wantOutput(t, w.user, "cd "+inPod+"; stat -c %u:%g ada/root disk/root ~/ada/root", "0:0\n0:0\n0:0\n")

@@ -55,6 +55,7 @@ func chapters() []testing.InternalTest {
 		{Name: "a copy of a directory on NFS leaves it unchanged", F: copiedFromNFS},
 		{Name: "another node forks a workspace on NFS, and copies its snapshot", F: forkedThroughNFS},
 		{Name: "a Pod with a user namespace gets forks and snapshots, and is refused NFS", F: inUserNamespace},
+		{Name: "a Pod with a user namespace gets an image and a copy of it", F: imageInUserNamespace},
 		{Name: "of two clients, one commits each record", F: racedThroughNFS},
 		{Name: "a workspace grows, moves to another node, and is fenced there", F: movedThroughNFS},
 		{Name: "a copy grows and keeps its changes", F: grown},

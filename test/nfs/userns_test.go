@@ -74,3 +74,25 @@ func inUserNamespace(t *testing.T) {
 	}
 	discardAll(q)
 }
+
+// imageInUserNamespace runs on a kernel that can neither idmap an overlay nor use detached mounts as its layers.
+func imageInUserNamespace(t *testing.T) {
+	n, _ := nodeWithClaim(t, "/squash")
+	n.Policy.EnabledKinds[grant.KindImage] = true
+	n.Overlay.Root = filepath.Join(n.Dir, "ext4")
+	mountExt4(t, n.Overlay.Root)
+	n.Restart()
+	snapshots := filepath.Join(n.Dir, "snapshots")
+	mountExt4(t, snapshots)
+	p := n.RunningPodInUserNamespace("pod", 1<<16)
+	readOnly := grant.Mount{Kind: grant.KindImage, Source: "tools@sha256:" + strings.Repeat("1", 64), Target: "tools", Mode: grant.ReadOnly}
+	writable := grant.Mount{Kind: grant.KindImage, Source: readOnly.Source, Target: "copy", Mode: grant.CopyOnWrite, Size: grant.MinSize}
+	p.NewHolder("holder", readOnly).StartImage(snapshots, 2)
+
+	mustMount(p, readOnly, writable)
+	owner := p.Ctr.AsUser(1000, 100)
+	must(t, owner.WriteFile(in+"copy/data/0", []byte("changed"), 0o600))
+	reads(t, owner, "copy/data/1", "layer 1")
+	reads(t, owner, "tools/data/0", "layer 0")
+	discardAll(p)
+}

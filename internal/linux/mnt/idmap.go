@@ -40,16 +40,30 @@ func (m IDMap) apply(mount Detached, extra ...syscall.SysProcIDMap) error {
 	if !ok {
 		return fmt.Errorf("the mount was created by another Table: %T", mount)
 	}
+	userns, err := m.newUserNamespace(extra...)
+	if err != nil {
+		return err
+	}
+	defer userns.Close()
+	return setIDMap(d.fd, userns)
+}
+
+// newUserNamespace returns a namespace that maps the IDs of m, and extra.
+func (m IDMap) newUserNamespace(extra ...syscall.SysProcIDMap) (*os.File, error) {
 	ranges := func(first int) []syscall.SysProcIDMap {
 		return append([]syscall.SysProcIDMap{{HostID: first, Size: m.Size}}, extra...)
 	}
-	ns, err := NewUserNamespace(ranges(m.UID), ranges(m.GID))
+	userns, err := NewUserNamespace(ranges(m.UID), ranges(m.GID))
 	if err != nil {
-		return fmt.Errorf("create a user namespace: %w", err)
+		return nil, fmt.Errorf("create a user namespace: %w", err)
 	}
-	defer ns.Close()
-	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(ns.Fd())}
-	err = unix.MountSetattr(d.fd, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr)
+	return userns, nil
+}
+
+// setIDMap gives the detached mount fd and its submounts the mapping of userns. Errors: ErrNotIDMappable.
+func setIDMap(fd int, userns *os.File) error {
+	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(userns.Fd())}
+	err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EPERM) {
 		return fmt.Errorf("%w: %w", ErrNotIDMappable, err)
 	}

@@ -231,7 +231,49 @@ func TestARevokedCopyIsHeldInAUserNamespaceAndReturnsWithItsChanges(t *testing.T
 	wantOwners(p, "s/work", "1000:100")
 }
 
-// unmappable stands for the overlayfs of an image on a kernel that cannot idmap it.
+// Most kernels cannot idmap the overlay that the container runtime has mounted for an image.
+func TestAnImageHasItsOwnersInEachUserNamespace(t *testing.T) {
+	t.Parallel()
+	for _, layers := range []int{1, 3} {
+		t.Run(fmt.Sprint(layers, " layers"), func(t *testing.T) {
+			t.Parallel()
+			n := newHolderNode(t)
+			readOnly, writable := image("tools@"+digestOf("1")), copyOf(image("tools@"+digestOf("1")))
+			writable.Target = "copy"
+			first, second := n.RunningPodInUserNamespace("first", lowRange), n.RunningPodInUserNamespace("second", highRange)
+			h := first.NewHolder("a", readOnly).StartImage(newVolume(t, n), layers)
+			for _, p := range []*agenttest.Pod{first, second} {
+				if st := mustMount(p, readOnly, writable); st.Messages["tools"] != "image "+digestOf("1") {
+					t.Errorf("the status is %+v", st)
+				}
+				wantOwners(p, "tools/data", "0:0", "tools/data/0", "1000:100", "copy/data", "0:0", "copy/data/0", "1000:100")
+				mustRead(p, "tools/data/0", "layer 0")
+				wants(t, "writing", p.Ctr.WriteFile(in+"tools/data/0", nil, 0o644), unix.EROFS)
+				write(p, "copy/data/0", p.UID)
+			}
+
+			file, err := first.Ctr.Hold(in + "copy/data/0")
+			must(t, err)
+			must(t, first.Ctr.Chdir(in+"tools/data"))
+			n.Restart()
+			first.Grant()
+			first.MustReport(grant.StateDegraded, nil, codes("copy", "HELD", "tools", "HELD"))
+			must(t, errors.Join(first.Ctr.Drop(file), first.Ctr.Chdir("/")))
+			mustMount(first)
+			mustMount(first, readOnly, writable)
+			mustRead(first, "copy/data/0", first.UID)
+			mustRead(first, "tools/data/0", "layer 0")
+
+			mustMount(first)
+			mustMount(second)
+			if mustHaveNoAnchors(t, n); !h.Delete() {
+				t.Error("the holder is still pinned")
+			}
+		})
+	}
+}
+
+// unmappable stands for an image whose layers cannot be idmapped either.
 type unmappable struct{ delivery.Defaults }
 
 func (unmappable) Traits() delivery.Traits { return delivery.Traits{} }

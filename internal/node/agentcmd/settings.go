@@ -102,9 +102,10 @@ func (s settings) nfsConfig() (delivery.NFS, error) {
 func (s settings) holderSettings() delivery.HolderSettings {
 	holders := delivery.HolderSettings{Root: filepath.Join(s.Agent.Root, "holders"), Processes: procs.New(procDir), HostMounts: hostMounts(procDir)}
 	holders.AllowCachedImages = s.Kinds.Image.AllowCached
-	nodeRoot := filepath.Join(procDir, "1", "root") // with hostPID
+	nodeInit := filepath.Join(procDir, "1") // with hostPID
+	holders.RuntimeNamespace = filepath.Join(nodeInit, "ns", "mnt")
 	for _, dir := range s.Kinds.Image.ContainerdDirs {
-		holders.ContentStores = append(holders.ContentStores, filepath.Join(nodeRoot, dir, "io.containerd.content.v1.content"))
+		holders.ContentStores = append(holders.ContentStores, filepath.Join(nodeInit, "root", dir, "io.containerd.content.v1.content"))
 	}
 	return holders
 }

@@ -22,7 +22,7 @@ import (
 func (n *Node) HolderSettings() delivery.HolderSettings {
 	return delivery.HolderSettings{
 		Root: filepath.Join(n.Root, "holders"), Processes: enrolled{procs.New("/proc"), n.Node}, ContentStores: []string{n.contentStore()},
-		AllowCachedImages: n.AllowCachedImages,
+		RuntimeNamespace: "/proc/self/ns/mnt", AllowCachedImages: n.AllowCachedImages,
 	}
 }
 
@@ -119,6 +119,16 @@ func (h *Holder) Start(volume string) *Holder {
 	h.ContainerID = h.Ctr.ID()
 	h.Update()
 	return h
+}
+
+// StartImage starts the holder with an image of simnode.MountImage, whose layers are created in dir.
+func (h *Holder) StartImage(dir string, layers int) *Holder {
+	h.n.T.Helper()
+	volume, err := simnode.MountImage(dir, layers)
+	if err != nil {
+		h.n.T.Fatal(err)
+	}
+	return h.Start(volume)
 }
 
 // Delete deletes the holder gracefully, and reports whether holder.Script would exit now.

@@ -119,10 +119,9 @@ func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack upperdir.Stack,
 		return nil, err
 	}
 	defer mappedDisk.Close()
-	layers := []*beneath.Dir{stack.Pinned, stack.Snapshot, initLayer, stack.Base}
-	for i, name := range []string{idmappedPinned, idmappedSnapshot, idmappedInitLayer, idmappedBase} {
-		isEmptyBase := name == idmappedBase && lower.base.Detached == nil
-		if layers[i] == nil || isEmptyBase {
+	layers := []*beneath.Dir{stack.Pinned, stack.Snapshot, initLayer}
+	for i, name := range []string{idmappedPinned, idmappedSnapshot, idmappedInitLayer} {
+		if layers[i] == nil {
 			continue
 		}
 		layers[i], err = d.attachIDMapped(layers[i], lower.ids, name)
@@ -131,7 +130,32 @@ func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack upperdir.Stack,
 		}
 		defer layers[i].Close()
 	}
-	return d.mountOverlay(mappedDisk, layers...)
+	base := stack.Base
+	if lower.base.Detached != nil {
+		base, err = d.attachIDMappedBase(stack.Base, lower)
+		if err != nil {
+			return nil, err
+		}
+		defer base.Close()
+	}
+	return d.mountOverlay(mappedDisk, append(layers, base)...)
+}
+
+// attachIDMappedBase attaches an idmapped mount of the base, and opens it.
+func (d directory) attachIDMappedBase(base *beneath.Dir, lower lowerLayers) (*beneath.Dir, error) {
+	mapped, err := d.attachIDMapped(base, lower.ids, idmappedBase)
+	if !errors.Is(err, mnt.ErrNotIDMappable) || lower.base.CloneIDMapped == nil {
+		return mapped, err
+	}
+	clone, err := lower.base.CloneIDMapped(lower.ids)
+	if err != nil {
+		return nil, fmt.Errorf("mapping the IDs of the base's layers: %w", err)
+	}
+	defer clone.Close()
+	if err := d.attach(clone, idmappedBase); err != nil {
+		return nil, err
+	}
+	return clone.Root()
 }
 
 // attachIDMapped attaches an idmapped mount of a layer at name, and opens it. Before Linux 6.15, overlayfs accepts

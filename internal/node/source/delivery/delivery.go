@@ -72,6 +72,9 @@ type Mount struct {
 	Holder holder.Ref
 	// Copy is the ID of the writable copy that the mount shows, or "".
 	Copy string
+	// CloneIDMapped, if not nil, returns an idmapped mount of the same files. It is called before Done, if the kernel
+	// cannot idmap Detached. Errors: mnt.ErrNotIDMappable.
+	CloneIDMapped func(mnt.IDMap) (mnt.Detached, error)
 	// CopyHooks apply if the mount is the base of a copy-on-write mount.
 	CopyHooks overlay.Hooks
 	// Note is an optional remark for the Pod's status.

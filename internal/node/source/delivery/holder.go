@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 	"github.com/datalayer/node-mounts/internal/node/source/image"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -31,6 +32,8 @@ type Holder struct {
 	Config anchor.Config
 	// ContentStores have the configurations of the node's images.
 	ContentStores image.ContentStores
+	// RuntimeNamespace is the path of the mount namespace in which the container runtime keeps the layers of images.
+	RuntimeNamespace string
 	// AllowCachedImages accepts holders whose image no registry has authorized.
 	AllowCachedImages bool
 
@@ -90,6 +93,9 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 		return Mount{}, err
 	}
 	mount.Holder = a.Ref()
+	if g.Kind() == grant.KindImage {
+		mount.CloneIDMapped = d.layerCloner(ctx, a, g.Flags())
+	}
 	if digest := mount.Holder.Digest; digest != "" {
 		mount.Note = "image " + digest
 		mount.ContentID = grant.PinImage(g.Source(), digest)
@@ -130,11 +136,31 @@ func (d *Holder) clone(ctx context.Context, a *anchor.Anchor, g Grant) (Mount, e
 		}
 		mount.Detached, err = d.Config.Table.Clone(source, g.Flags())
 		return mount, err
-	}, Mount.Close, deadline.Key{Name: "volume:" + a.Ref().ID, Limit: threadsPerVolume, Shared: true})
+	}, Mount.Close, volumeKey(a))
+}
+
+// layerCloner returns the Mount.CloneIDMapped of an image. It uses the layers of the overlay that the container runtime
+// has mounted, which stay on the node as long as the holder does.
+func (d *Holder) layerCloner(ctx context.Context, a *anchor.Anchor, flags mnt.Flags) func(mnt.IDMap) (mnt.Detached, error) {
+	key := volumeKey(a)
+	return func(ids mnt.IDMap) (mnt.Detached, error) {
+		return deadline.Do(ctx, d.Config.Threads, d.Config.Timeout, func() (mnt.Detached, error) {
+			root, err := a.Open()
+			if err != nil {
+				return nil, err
+			}
+			defer root.Close()
+			return ids.CloneOverlay(root, d.RuntimeNamespace, flags)
+		}, mnt.Detached.Close, key)
+	}
 }
 
 // threadsPerVolume limits the calls in progress or hung on one holder's volume.
 const threadsPerVolume = 8
+
+func volumeKey(a *anchor.Anchor) deadline.Key {
+	return deadline.Key{Name: "volume:" + a.Ref().ID, Limit: threadsPerVolume, Shared: true}
+}
 
 // openBeneath opens a directory of the volume, or its root if path is "".
 func openBeneath(a *anchor.Anchor, path string) (*beneath.Dir, error) {

@@ -26,10 +26,10 @@ func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if g.IDs.IsZero() || mounter.Traits().MapsIDs {
 		return mount, nil
 	}
-	err = g.IDs.Apply(mount.Detached)
+	err = mount.idmap(g.IDs)
 	if errors.Is(err, mnt.ErrNotIDMappable) && g.Kind() == grant.KindImage {
 		// An image is still useful without the mapping: it is read-only, and most are readable by all users.
-		mount.Warning = "this kernel cannot idmap an image: its files belong to the user nobody, and the Pod can read only those that all users may read"
+		mount.Warning = "this node cannot idmap the image's layers: its files belong to the user nobody, and the Pod can read only those that all users may read"
 		return mount, nil
 	}
 	if err != nil {
@@ -40,6 +40,21 @@ func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
 		return Mount{}, explainIDMap(err)
 	}
 	return mount, nil
+}
+
+// idmap idmaps m.Detached, or replaces it by an idmapped mount of the same files. After an error, m is unchanged.
+func (m *Mount) idmap(ids mnt.IDMap) error {
+	err := ids.Apply(m.Detached)
+	if !errors.Is(err, mnt.ErrNotIDMappable) || m.CloneIDMapped == nil {
+		return err
+	}
+	clone, err := m.CloneIDMapped(ids)
+	if err != nil {
+		return err
+	}
+	m.Close()
+	m.Detached = clone
+	return nil
 }
 
 // explainIDMap replaces mnt.ErrNotIDMappable by an Error with a remedy, and returns other errors as they are.

@@ -64,6 +64,7 @@ type HolderSettings struct {
 	Processes         anchor.Processes
 	HostMounts        func() ([]mnt.Mount, error)
 	ContentStores     []string
+	RuntimeNamespace  string
 	AllowCachedImages bool
 }
 
@@ -92,10 +93,13 @@ func NewMounters(c Config) Mounters {
 		grant.DeliveryMaterialize: git,
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
 		grant.DeliveryProcess:     process,
-		grant.DeliveryHolder: &Holder{Pods: c.Pods, ContentStores: c.Holders.ContentStores, AllowCachedImages: c.Holders.AllowCachedImages, Config: anchor.Config{
-			Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
-			Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
-		}},
+		grant.DeliveryHolder: &Holder{
+			Pods: c.Pods, ContentStores: c.Holders.ContentStores, RuntimeNamespace: c.Holders.RuntimeNamespace, AllowCachedImages: c.Holders.AllowCachedImages,
+			Config: anchor.Config{
+				Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
+				Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
+			},
+		},
 	}
 	copies := &Overlay{
 		Settings: c.Overlay, Table: c.Table, Budget: c.Budget, Log: c.Log, Sources: sources, Git: git,

@@ -289,7 +289,7 @@ func pinBase(r *overlay.Request, base Mount) error {
 		}
 	}
 	r.OpenBase = func(context.Context, overlay.BaseRequest) (overlay.Base, error) {
-		return overlay.Base{Detached: base.Detached, Hooks: base.CopyHooks}, nil
+		return overlay.Base{Detached: base.Detached, CloneIDMapped: base.CloneIDMapped, Hooks: base.CopyHooks}, nil
 	}
 	r.Base.Source = base.ContentID
 	if r.Key.Workspace != "" { // its final save reads the base after the Pod's mount is gone
