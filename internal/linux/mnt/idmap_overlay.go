@@ -20,13 +20,13 @@ import (
 // CloneOverlay returns a detached, read-only, idmapped mount with the files of an overlay, which most kernels cannot
 // idmap as a whole. Like a container runtime, it stacks idmapped mounts of the overlay's lower layers instead.
 //
-// root is the root of an overlay that is attached in this process's mount namespace. Its mounter must be trusted,
-// because the paths of the layers come from its mount options. They are resolved in the mount namespace at the path
-// namespace, such as /proc/1/ns/mnt. The call blocks for as long as a layer's filesystem does.
+// root is the root of an overlay that is attached in this process's mount namespace. A trusted program must have
+// mounted it, because the paths of the layers come from its mount options. Those paths are resolved in the mount
+// namespace that namespacePath names, such as /proc/1/ns/mnt. The call blocks for as long as a layer's filesystem does.
 //
-// Errors: ErrNotIDMappable if root is no overlay, or if its lower layers are not found, cannot be idmapped, or may
+// Errors: ErrNotIDMappable if root is not an overlay, or if its lower layers are not found, cannot be idmapped, or may
 // lack some of its files.
-func (m IDMap) CloneOverlay(root *beneath.Dir, namespace string, flags Flags) (Detached, error) {
+func (m IDMap) CloneOverlay(root *beneath.Dir, namespacePath string, flags Flags) (Detached, error) {
 	var rootStat unix.Stat_t
 	if err := unix.Fstat(root.Fd(), &rootStat); err != nil {
 		return nil, wrap("fstat", root, err)
@@ -39,14 +39,14 @@ func (m IDMap) CloneOverlay(root *beneath.Dir, namespace string, flags Flags) (D
 	if err != nil {
 		return nil, err
 	}
-	userns, err := m.newUserNamespace()
+	userns, err := m.newUserNamespace() // without the extra ID of ApplyToLayer, which only an overlay that writes needs
 	if err != nil {
 		return nil, err
 	}
 	defer userns.Close()
 	var mount Detached
-	err = inCopyOfNamespace(namespace, func() (err error) {
-		if err := layers.check(rootStat); err != nil {
+	err = inCopyOfNamespace(namespacePath, func() (err error) {
+		if err := layers.check(rootStat.Ctim); err != nil {
 			return fmt.Errorf("%w: %w", ErrNotIDMappable, err)
 		}
 		mount, err = layers.mountIDMapped(userns, flags|ReadOnly)
@@ -66,7 +66,7 @@ func readOverlayOptions(dev Dev) (string, error) {
 	for {
 		line, err := readLine(lines)
 		if errors.Is(err, io.EOF) {
-			return "", fmt.Errorf("%w: the device %s is no overlay", ErrNotIDMappable, dev)
+			return "", fmt.Errorf("%w: the device %s is not an overlay", ErrNotIDMappable, dev)
 		}
 		if err != nil {
 			return "", fmt.Errorf("reading mountinfo: %w", err)
@@ -85,6 +85,8 @@ type overlayLayers struct {
 	formatOptions []string
 }
 
+var errDataOnlyLayers = fmt.Errorf("%w: the overlay has data-only layers", ErrNotIDMappable)
+
 func parseOverlayOptions(options string) (overlayLayers, error) {
 	var o overlayLayers
 	for option := range strings.SplitSeq(options, ",") {
@@ -96,13 +98,16 @@ func parseOverlayOptions(options string) (overlayLayers, error) {
 		case "lowerdir+":
 			o.lower = append(o.lower, unescape(value))
 		case "datadir+":
-			o.lower = append(o.lower, "") // as "::" leaves it in lowerdir
+			return o, errDataOnlyLayers
 		case "userxattr", "metacopy", "redirect_dir":
 			o.formatOptions = append(o.formatOptions, option)
 		}
 	}
-	if len(o.lower) == 0 || slices.Contains(o.lower, "") {
-		return o, fmt.Errorf("%w: the overlay has data-only layers, or names no lower layer", ErrNotIDMappable)
+	if slices.Contains(o.lower, "") { // in lowerdir, "::" precedes a data-only layer
+		return o, errDataOnlyLayers
+	}
+	if len(o.lower) == 0 {
+		return o, fmt.Errorf("%w: the overlay's options name no lower layer", ErrNotIDMappable)
 	}
 	for i, layer := range o.lower {
 		if filepath.IsAbs(layer) {
@@ -117,8 +122,14 @@ func parseOverlayOptions(options string) (overlayLayers, error) {
 	return o, nil
 }
 
-// check returns an error unless the lower layers' paths lead to all files of the overlay whose root has these attributes.
-func (o overlayLayers) check(root unix.Stat_t) error {
+// check returns an error unless the lower layers are certain to have exactly the overlay's files: they exist, the
+// upper directory adds nothing to them, and the paths lead to this overlay's layers. rootCtime is that of its root.
+func (o overlayLayers) check(rootCtime unix.Timespec) error {
+	for _, layer := range o.lower {
+		if _, err := os.Stat(layer); err != nil {
+			return err
+		}
+	}
 	top := o.lower[0]
 	if o.upper != "" {
 		top = o.upper
@@ -136,16 +147,23 @@ func (o overlayLayers) check(root unix.Stat_t) error {
 	if err := unix.Stat(top, &stat); err != nil {
 		return &os.PathError{Op: "stat", Path: top, Err: err}
 	}
-	if stat.Ctim != root.Ctim {
+	if stat.Ctim != rootCtime {
 		return fmt.Errorf("%s is not the overlay's top layer", top)
 	}
 	return nil
 }
 
-// mountIDMapped returns a detached mount of the lower layers. It must be called by inCopyOfNamespace, because it leaves
-// mounts behind: before Linux 6.15, overlayfs accepts only layers that are attached.
+// mountIDMapped returns a detached overlay of the lower layers. It must be called inside inCopyOfNamespace, because it
+// leaves mounts behind: before Linux 6.15, overlayfs accepts only layers that are attached.
 func (o overlayLayers) mountIDMapped(userns *os.File, flags Flags) (Detached, error) {
-	// The mount points need a directory that always exists and contains no layer.
+	layers := o.lower
+	if len(layers) == 1 {
+		// A read-only overlay needs two layers. A bind mount is no alternative: through the layer's own inodes, a
+		// tenant could lock, lease and watch the files of every container with that layer. The upper directory is
+		// empty, and on the same filesystem, which an overlay above this one needs to give all its files one st_dev.
+		layers = []string{o.lower[0], o.upper}
+	}
+	// The mount points need a directory that always exists and contains no layer. From here on, this thread has no /proc.
 	const scratch, merged = "/proc", "merged"
 	if err := unix.Mount("scratch", scratch, "tmpfs", 0, ""); err != nil {
 		return nil, fmt.Errorf("mount a tmpfs for the layers: %w", err)
@@ -154,31 +172,27 @@ func (o overlayLayers) mountIDMapped(userns *os.File, flags Flags) (Detached, er
 	if err := unix.Chdir(scratch); err != nil {
 		return nil, os.NewSyscallError("chdir", err)
 	}
-	names := make([]string, len(o.lower))
-	for i, layer := range o.lower {
+	names := make([]string, len(layers))
+	for i, layer := range layers {
 		names[i] = strconv.Itoa(i)
 		if err := attachIDMapped(layer, names[i], userns); err != nil {
 			return nil, fmt.Errorf("idmap the layer %s: %w", layer, err)
 		}
 	}
-	result := names[0] // overlayfs refuses a single layer
-	if len(names) > 1 {
-		result = merged
-		if err := os.Mkdir(merged, 0o700); err != nil {
-			return nil, err
-		}
-		// fsconfig(2) would limit the list to 255 bytes.
-		options := append([]string{"lowerdir=" + strings.Join(names, ":")}, o.formatOptions...)
-		if err := unix.Mount("image", merged, "overlay", unix.MS_RDONLY, strings.Join(options, ",")); err != nil {
-			return nil, fmt.Errorf("mount an overlay of the idmapped layers: %w", err)
-		}
+	if err := os.Mkdir(merged, 0o700); err != nil {
+		return nil, err
 	}
-	root, err := beneath.OpenRoot(filepath.Join(scratch, result))
+	// This uses mount(2), because fsconfig(2) limits a value to 255 bytes.
+	options := append([]string{"lowerdir=" + strings.Join(names, ":"), "index=off"}, o.formatOptions...)
+	if err := unix.Mount("image", merged, "overlay", unix.MS_RDONLY, strings.Join(options, ",")); err != nil {
+		return nil, fmt.Errorf("mount an overlay of the idmapped layers: %w", err)
+	}
+	root, err := beneath.OpenRoot(filepath.Join(scratch, merged))
 	if err != nil {
 		return nil, err
 	}
 	defer root.Close()
-	return new(Kernel).CloneOwn(root, flags)
+	return new(Kernel).Clone(root, flags)
 }
 
 // attachIDMapped creates the directory point, and attaches an idmapped mount of the directory source there.
@@ -211,7 +225,8 @@ func inCopyOfNamespace(path string, call func() error) error {
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("unshare", err)
 		}
-		// Private mounts would keep alive the filesystems that are unmounted in the original meanwhile.
+		// Without this, the mounts of call would propagate to the original, and could cover the node's /proc.
+		// MS_PRIVATE would prevent that too, but would keep alive the filesystems that the original unmounts meanwhile.
 		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 			return fmt.Errorf("make the new namespace a slave: %w", err)
 		}

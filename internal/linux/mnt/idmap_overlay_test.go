@@ -124,11 +124,32 @@ func TestTheCloneOfAnOverlayIsReadOnlyAndLeavesNoOtherMount(t *testing.T) {
 	}
 }
 
+// A read-only bind mount of a layer would let a tenant lock, lease and watch the files of all containers that have it.
+func TestTheClonesOfAnOverlayShareNoInodeWithItsLayers(t *testing.T) {
+	for _, layers := range []int{1, 2} {
+		v := newImageVolume(t, layers)
+		v.mount(t, v.snapshots+"/")
+		var files []*os.File
+		for _, dir := range []string{v.path("0/fs"), v.mustClone(t, 0), v.mustClone(t, 0)} {
+			file, err := os.Open(dir + "/file-0")
+			must(t, err)
+			files = append(files, file)
+			if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+				t.Errorf("with %d layers, locking %s: %v", layers, file.Name(), err)
+			}
+		}
+		for _, file := range files {
+			must(t, file.Close())
+		}
+	}
+}
+
 func TestAnOverlayIsNotClonedFromLayersThatMayHaveOtherFiles(t *testing.T) {
 	for name, change := range map[string]func(t *testing.T, v imageVolume){
-		"it has changes":     func(t *testing.T, v imageVolume) { must(t, os.WriteFile(v.point+"/new", nil, 0o644)) },
-		"it is no overlay":   func(t *testing.T, v imageVolume) { must(t, unix.Mount("other", v.point, "tmpfs", 0, "")) },
-		"its paths are gone": func(t *testing.T, v imageVolume) { must(t, unix.Mount("other", v.snapshots, "tmpfs", 0, "")) },
+		"it has changes":       func(t *testing.T, v imageVolume) { must(t, os.WriteFile(v.point+"/new", nil, 0o644)) },
+		"it is not an overlay": func(t *testing.T, v imageVolume) { must(t, unix.Mount("other", v.point, "tmpfs", 0, "")) },
+		"its paths are gone":   func(t *testing.T, v imageVolume) { must(t, unix.Mount("other", v.snapshots, "tmpfs", 0, "")) },
+		"a layer is gone":      func(t *testing.T, v imageVolume) { must(t, os.RemoveAll(v.path("0"))) },
 		"its paths are another image's": func(t *testing.T, v imageVolume) {
 			other := newImageVolume(t, 2)
 			// The clock may not have ticked since the first image was created.

@@ -2,7 +2,6 @@ package agent_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,9 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
@@ -273,23 +270,35 @@ func TestAnImageHasItsOwnersInEachUserNamespace(t *testing.T) {
 	}
 }
 
-// unmappable stands for an image whose layers cannot be idmapped either.
-type unmappable struct{ delivery.Defaults }
-
-func (unmappable) Traits() delivery.Traits { return delivery.Traits{} }
-
-func (unmappable) Mount(_ context.Context, g delivery.Grant) (delivery.Mount, error) {
-	detached, err := new(mnt.Kernel).Mount(mnt.Filesystem{Type: "ramfs", Source: "image"}, g.Flags())
-	return delivery.Mount{Detached: detached}, err
+func TestAnImageThatIsGrantedAgainIsNotHeldInAUserNamespace(t *testing.T) {
+	t.Parallel()
+	n := newHolderNode(t)
+	p, m, other := n.RunningPodInUserNamespace("pod", lowRange), image("tools@"+digestOf("1")), image("tools@"+digestOf("2"))
+	p.NewHolder("a", m).StartImage(newVolume(t, n), 2)
+	p.NewHolder("b", other).StartImage(newVolume(t, n), 2)
+	m.AllowExec, other.AllowExec = true, true
+	noExec := m
+	noExec.AllowExec = false
+	mustMount(p, m)
+	must(t, p.Ctr.Chdir(in+"tools/data"))
+	for _, less := range [][]grant.Mount{nil, {other}, {noExec}} {
+		if st := settle(p, less...); st.Failed["tools"] != grant.CodeHeld {
+			t.Errorf("with the grant %v, the status is %+v", less, st)
+		}
+	}
+	mustMount(p, m)
 }
 
-func TestAnImageThatCannotBeIDMappedIsMountedWithAWarning(t *testing.T) {
+func TestAnImageThatCannotBeIDMappedIsMountedWithAWarningAndCannotBeCopied(t *testing.T) {
 	t.Parallel()
-	n := agenttest.NewNode(t)
-	n.Mounters, n.Policy.EnabledKinds[grant.KindImage] = delivery.ByDelivery{grant.DeliveryHolder: unmappable{}}, true
-	n.Restart()
-	p := n.RunningPodInUserNamespace("pod", lowRange)
-	if st := mustMount(p, grant.Mount{Kind: grant.KindImage, Source: "example.org/tools:1", Target: "tools"}); !strings.Contains(st.Messages["tools"], "nobody") {
+	n := newHolderNode(t)
+	p, m, files := n.RunningPodInUserNamespace("pod", lowRange), image("tools@"+digestOf("1")), newVolume(t, n)
+	must(t, unix.Mount("image", files, "ramfs", 0, "mode=0755")) // no kernel can idmap it
+	must(t, os.WriteFile(files+"/tool", nil, 0o644))
+	p.NewHolder("a", m).Start(files)
+
+	mustRefuse(p, copyOf(m), grant.CodePodUnsupported, "overlayfs snapshotter")
+	if st := mustMount(p, m); !strings.Contains(st.Messages["tools"], "nobody") || !strings.Contains(st.Messages["tools"], "overlayfs snapshotter") {
 		t.Errorf("the status is %+v", st)
 	}
 	wants(t, "writing", p.Ctr.WriteFile(in+"tools/new", nil, 0o644), unix.EROFS)

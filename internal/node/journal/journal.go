@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
@@ -126,8 +127,16 @@ func (h Held) IsRegranted(e Entry) bool {
 	if !isMounted || e.Target != h.Target {
 		return false
 	}
-	return e.Record.Matches(mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags})
+	held := mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags}
+	if e.isBareImage() && h.Entry.isBareImage() && e.Holder.ID == h.Entry.Holder.ID {
+		// In a Pod with a user namespace, each mount of the holder's image can be a new overlay, with another device.
+		held.Dev = e.Record.Dev
+	}
+	return e.Record.Matches(held)
 }
+
+// isBareImage reports whether e mounts an image itself, and not a writable copy of it.
+func (e Entry) isBareImage() bool { return e.Identity.Kind == grant.KindImage && e.Copy == "" }
 
 // OnDevice reports whether the held mount or one of its submounts is on the filesystem dev.
 func (h Held) OnDevice(dev mnt.Dev) bool {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -136,13 +137,13 @@ func (d *Holder) clone(ctx context.Context, a *anchor.Anchor, g Grant) (Mount, e
 		}
 		mount.Detached, err = d.Config.Table.Clone(source, g.Flags())
 		return mount, err
-	}, Mount.Close, volumeKey(a))
+	}, Mount.Close, volumeKey(a.Ref()))
 }
 
 // layerCloner returns the Mount.CloneIDMapped of an image. It uses the layers of the overlay that the container runtime
 // has mounted, which stay on the node as long as the holder does.
 func (d *Holder) layerCloner(ctx context.Context, a *anchor.Anchor, flags mnt.Flags) func(mnt.IDMap) (mnt.Detached, error) {
-	key := volumeKey(a)
+	ref := a.Ref()
 	return func(ids mnt.IDMap) (mnt.Detached, error) {
 		return deadline.Do(ctx, d.Config.Threads, d.Config.Timeout, func() (mnt.Detached, error) {
 			root, err := a.Open()
@@ -150,16 +151,21 @@ func (d *Holder) layerCloner(ctx context.Context, a *anchor.Anchor, flags mnt.Fl
 				return nil, err
 			}
 			defer root.Close()
-			return ids.CloneOverlay(root, d.RuntimeNamespace, flags)
-		}, mnt.Detached.Close, key)
+			clone, err := ids.CloneOverlay(root, d.RuntimeNamespace, flags)
+			if errors.Is(err, mnt.ErrNotIDMappable) { // the cause names the node's paths, so the status omits it
+				d.Config.Log.Warn("idmapping the layers of an image", "holder", ref.Name, "error", err)
+				return nil, errImageNotIDMappable
+			}
+			return clone, err
+		}, mnt.Detached.Close, volumeKey(ref))
 	}
 }
 
 // threadsPerVolume limits the calls in progress or hung on one holder's volume.
 const threadsPerVolume = 8
 
-func volumeKey(a *anchor.Anchor) deadline.Key {
-	return deadline.Key{Name: "volume:" + a.Ref().ID, Limit: threadsPerVolume, Shared: true}
+func volumeKey(ref holder.Ref) deadline.Key {
+	return deadline.Key{Name: "volume:" + ref.ID, Limit: threadsPerVolume, Shared: true}
 }
 
 // openBeneath opens a directory of the volume, or its root if path is "".

@@ -10,6 +10,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
+// errImageNotIDMappable is an mnt.ErrNotIDMappable that concerns an image, and not the disk of its copy.
+var errImageNotIDMappable = fmt.Errorf("the layers of the image: %w", mnt.ErrNotIDMappable)
+
+// layersNotIDMappable explains errImageNotIDMappable to a user.
+const layersNotIDMappable = "this node cannot idmap the image's layers (see the log of the node agent): " +
+	"use containerd's overlayfs snapshotter on ext4, XFS or Btrfs, or remove hostUsers and isolate the Pod with gVisor"
+
 // Mount calls the grant's mounter, and idmaps the result for a Pod with a user namespace. See docs/adr/0045.
 func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
 	// An ID outside the Pod's range would map to one that the node has given to another Pod.
@@ -29,7 +36,7 @@ func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
 	err = mount.idmap(g.IDs)
 	if errors.Is(err, mnt.ErrNotIDMappable) && g.Kind() == grant.KindImage {
 		// An image is still useful without the mapping: it is read-only, and most are readable by all users.
-		mount.Warning = "this node cannot idmap the image's layers: its files belong to the user nobody, and the Pod can read only those that all users may read"
+		mount.Warning = "the image's files belong to the user nobody, and the Pod can read only those that all users may read, because " + layersNotIDMappable
 		return mount, nil
 	}
 	if err != nil {
@@ -52,7 +59,7 @@ func (m *Mount) idmap(ids mnt.IDMap) error {
 	if err != nil {
 		return err
 	}
-	m.Close()
+	m.Detached.Close()
 	m.Detached = clone
 	return nil
 }
@@ -62,9 +69,13 @@ func explainIDMap(err error) error {
 	if !errors.Is(err, mnt.ErrNotIDMappable) {
 		return err
 	}
+	cause := "this node cannot idmap the storage (NFS never can be): " +
+		"keep the files in a bucket or on ext4, XFS, Btrfs or CephFS, or remove hostUsers and isolate the Pod with gVisor"
+	if errors.Is(err, errImageNotIDMappable) {
+		cause = layersNotIDMappable
+	}
 	return &Error{
 		Code: grant.CodePodUnsupported, MinBackoff: time.Minute, MaxBackoff: time.Hour, Err: err,
-		Reason: "the Pod has hostUsers: false, and this node cannot idmap the storage (NFS never can be): " +
-			"keep the files in a bucket or on ext4, XFS, Btrfs or CephFS, or remove hostUsers and isolate the Pod with gVisor",
+		Reason: "the Pod has hostUsers: false, and " + cause,
 	}
 }
