@@ -85,11 +85,14 @@ func imageInUserNamespace(t *testing.T) {
 	snapshots := filepath.Join(n.Dir, "snapshots")
 	mountExt4(t, snapshots)
 	p := n.RunningPodInUserNamespace("pod", 1<<16)
-	readOnly := grant.Mount{Kind: grant.KindImage, Source: "tools@sha256:" + strings.Repeat("1", 64), Target: "tools", Mode: grant.ReadOnly}
+	digest := "sha256:" + strings.Repeat("1", 64)
+	readOnly := grant.Mount{Kind: grant.KindImage, Source: "tools@" + digest, Target: "tools", Mode: grant.ReadOnly}
 	writable := grant.Mount{Kind: grant.KindImage, Source: readOnly.Source, Target: "copy", Mode: grant.CopyOnWrite, Size: grant.MinSize}
 	p.NewHolder("holder", readOnly).StartImage(snapshots, 2)
 
-	mustMount(p, readOnly, writable)
+	if st := settle(p, readOnly, writable); st.State != grant.StateReady || st.Messages["tools"] != "image "+digest {
+		t.Fatalf("the status is %+v", st)
+	}
 	owner := p.Ctr.AsUser(1000, 100)
 	must(t, owner.WriteFile(in+"copy/data/0", []byte("changed"), 0o600))
 	reads(t, owner, "copy/data/1", "layer 1")
