@@ -45,6 +45,10 @@ func (p *planner) copyHead() {
 	if head.Generation == p.store.Generation {
 		status.Store = p.store
 	}
+	if wasHandedOver := status.Writer != "" && writer.ID != "" && writer.ID != status.Writer; wasHandedOver {
+		// The condition describes the previous writer, whose release the controller has not seen.
+		meta.RemoveStatusCondition(&status.Conditions, v1alpha1.ConditionSaved)
+	}
 	status.Writer, status.PodName, status.NodeName = writer.ID, writer.Pod, writer.Node
 	status.PodUID = catalog.Truncate(writer.PodUID)
 	status.NodeUID = string(p.node.uid)

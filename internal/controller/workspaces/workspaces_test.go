@@ -61,6 +61,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"a growth stays charged if the status is not written": recordedGrowthStaysCharged,
 		"a pack that cannot be deleted blocks no snapshot":    undeletablePackBlocksNothing,
 		"failing and overdue saves are reported":              savesFail,
+		"the next writer inherits no failure":                 failureEndsWithItsWriter,
 		"a lost node is taken over, and recovers":             nodeIsLost,
 		"a deletion ends when the node is given up":           deletionWithoutNode,
 		"only one that no node has opened is abandoned":       abandonRacesWithANode,
@@ -346,6 +347,23 @@ func growthRaces(f *workspaces) {
 	if first.StoredBytes()+second.StoredBytes() != 7*96<<20 {
 		f.Errorf("the sizes are %s and %s", first.Status.Size, second.Status.Size)
 	}
+}
+
+func failureEndsWithItsWriter(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	f.reportOn(w, "a", grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace, Message: "the cause"}})
+	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
+
+	// The controller does not see the workspace between the two writers.
+	f.release(w, "a")
+	head := f.head(w)
+	if !head.Open(records.Writer{ID: "b", Node: f.node.Name, Pod: f.pod.Name, PodUID: string(f.pod.UID)}, "") {
+		f.Fatalf("%+v has the workspace", head.Writer)
+	}
+	_, err := f.store.SeriesOf(w).Commit(f.Context(), head)
+	f.must(err)
+	f.expectCondition(w, saved, waiting, "")
 }
 
 func savesFail(f *workspaces) {
