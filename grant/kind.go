@@ -31,14 +31,14 @@ const (
 	DeliveryFilesystem Delivery = "filesystem"
 	// DeliveryProcess runs a userspace filesystem for the lifetime of the mount.
 	DeliveryProcess Delivery = "process"
-	// DeliveryMaterialize first downloads the content to the node, then bind-mounts it.
+	// DeliveryMaterialize first downloads the content to the node, then mounts it read-only.
 	DeliveryMaterialize Delivery = "materialize"
 	// DeliveryMemory writes the content to a tmpfs, and keeps it up to date.
 	DeliveryMemory Delivery = "memory"
 	// DeliveryOverlay mounts an overlayfs whose upper directory is on the node's disk. Every mount with the mode
 	// CopyOnWrite uses this delivery, whatever its kind.
 	DeliveryOverlay Delivery = "overlay"
-	// DeliveryHolder bind-mounts a volume that kubelet has mounted for a holder: a small Pod that the
+	// DeliveryHolder mounts a volume that kubelet has mounted for a holder: a small Pod that the
 	// controller creates on the same node.
 	DeliveryHolder Delivery = "holder"
 )

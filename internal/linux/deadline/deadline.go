@@ -187,19 +187,29 @@ type Duplicable[D any] interface {
 // receives a duplicate, which is closed when it returns. Otherwise an abandoned call could operate on a reused
 // descriptor number.
 func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Duration, resource D, call func(D) error, keys ...Key) error {
+	withResult := func(dup D) (struct{}, error) { return struct{}{}, call(dup) }
+	_, err := GetWithDup(ctx, b, timeout, resource, withResult, nil, keys...)
+	return err
+}
+
+// GetWithDup runs a call that has a result with a timeout, on a duplicate of resource that is closed when the call returns.
+// If an abandoned call later succeeds, its result is passed to discard to be released; discard may be nil.
+func GetWithDup[D Duplicable[D], T any](
+	ctx context.Context, b *Budget, timeout time.Duration, resource D, call func(D) (T, error), discard func(T), keys ...Key,
+) (T, error) {
+	var zero T
 	if err := b.acquire(ctx, timeout, keys); err != nil {
-		return err
+		return zero, err
 	}
 	dup, err := resource.Dup()
 	if err != nil {
 		b.update(keys, callCounts{running: -1})
-		return err
+		return zero, err
 	}
-	_, err = run(ctx, b, timeout, func() (struct{}, error) {
+	return run(ctx, b, timeout, func() (T, error) {
 		defer dup.Close()
-		return struct{}{}, call(dup)
-	}, nil, keys)
-	return err
+		return call(dup)
+	}, discard, keys)
 }
 
 // run starts a call that the budget has admitted, and waits until it returns, the timeout expires or ctx is done.

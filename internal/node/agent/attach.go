@@ -95,7 +95,7 @@ func (r *reconciler) attachOne(ctx context.Context, m *mountState, res jobResult
 	}
 	old := m.entry
 	m.attached(rec, res.Holder, r.cfg.Clock.Now())
-	m.recordCopy(res.Copy)
+	m.recordContent(res.Copy, res.CacheKey)
 	m.recordAccess(res.access)
 	r.audit(audit.Mount, m.entry, "")
 	r.cfg.Metrics.Granted(want.Kind(), res.took)

@@ -496,10 +496,16 @@ func TestACheckoutThatWasRemovedByHandIsFetchedAgain(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"))
 	n.ready(p)
+	// Overlayfs caches the listing of its root while that is open.
+	root, err := os.Open(filepath.Join(p.VolumePath(), "code"))
+	must(t, err)
+	defer root.Close()
+	_, err = root.ReadDir(-1)
+	must(t, err)
 	must(t, os.RemoveAll(filepath.Join(n.Root, "checkouts", "ready", n.checkouts()[0])))
 	must(t, n.Agent.Resync(t.Context()))
 	n.awaitStatus(p, func(*grant.Status) bool {
-		_, err := p.Ctr.ReadFile(in + "code/README.md")
+		_, err := p.Ctr.ReadFile(in + "code/.git/HEAD")
 		return err == nil
 	})
 	heard.mu.Lock()

@@ -223,8 +223,10 @@ func (m *mountState) attached(rec mnt.Record, from holder.Ref, now time.Time) {
 	m.writable, m.unwritableReason = false, ""
 }
 
-// recordCopy records which writable copy the attached mount shows.
-func (m *mountState) recordCopy(id string) { m.entry.Copy = id }
+// recordContent records which writable copy or cached content the attached mount shows.
+func (m *mountState) recordContent(copyID, cacheKey string) {
+	m.entry.Copy, m.entry.CacheKey = copyID, cacheKey
+}
 
 // recovered records that the job has found the dead mount to work again, through another holder.
 func (m *mountState) recovered(from holder.Ref) {

@@ -126,7 +126,7 @@ func (s *podState) restore(j *journal.Pod) {
 func (s *podState) attachment(e journal.Entry) delivery.Attachment {
 	return delivery.Attachment{
 		Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record,
-		Secret: s.secretRef(e.Identity), Holder: e.Holder, Copy: e.Copy,
+		Secret: s.secretRef(e.Identity), Holder: e.Holder, Copy: e.Copy, CacheKey: e.CacheKey,
 	}
 }
 

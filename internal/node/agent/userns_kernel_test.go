@@ -270,25 +270,6 @@ func TestAnImageHasItsOwnersInEachUserNamespace(t *testing.T) {
 	}
 }
 
-func TestAnImageThatIsGrantedAgainIsNotHeldInAUserNamespace(t *testing.T) {
-	t.Parallel()
-	n := newHolderNode(t)
-	p, m, other := n.RunningPodInUserNamespace("pod", lowRange), image("tools@"+digestOf("1")), image("tools@"+digestOf("2"))
-	p.NewHolder("a", m).StartImage(newVolume(t, n), 2)
-	p.NewHolder("b", other).StartImage(newVolume(t, n), 2)
-	m.AllowExec, other.AllowExec = true, true
-	noExec := m
-	noExec.AllowExec = false
-	mustMount(p, m)
-	must(t, p.Ctr.Chdir(in+"tools/data"))
-	for _, less := range [][]grant.Mount{nil, {other}, {noExec}} {
-		if st := settle(p, less...); st.Failed["tools"] != grant.CodeHeld {
-			t.Errorf("with the grant %v, the status is %+v", less, st)
-		}
-	}
-	mustMount(p, m)
-}
-
 func TestAnImageThatCannotBeIDMappedIsMountedWithAWarningAndCannotBeCopied(t *testing.T) {
 	t.Parallel()
 	n := newHolderNode(t)

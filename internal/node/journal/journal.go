@@ -17,7 +17,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
@@ -81,6 +80,8 @@ type Entry struct {
 	Record *mnt.Record `json:"record,omitempty"`
 	// Copy is the ID of the writable copy that is mounted, or "".
 	Copy string `json:"copy,omitempty"`
+	// CacheKey identifies the cached files of which the mount is a read-only overlay, such as a checkout, or is "".
+	CacheKey string `json:"cache_key,omitempty"`
 	// Holder is set for a volume or an image.
 	Holder holder.Ref `json:"holder,omitzero"`
 	// NextHolder is the holder of the mount that is about to replace this one, if that has a holder.
@@ -128,15 +129,12 @@ func (h Held) IsRegranted(e Entry) bool {
 		return false
 	}
 	held := mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags}
-	if e.isBareImage() && h.Entry.isBareImage() && e.Holder.ID == h.Entry.Holder.ID {
-		// In a Pod with a user namespace, each mount of the holder's image can be a new overlay, with another device.
+	if sameCachedFiles := e.CacheKey != "" && e.CacheKey == h.Entry.CacheKey; sameCachedFiles {
+		// Each mount of them is a new overlay, with another device.
 		held.Dev = e.Record.Dev
 	}
 	return e.Record.Matches(held)
 }
-
-// isBareImage reports whether e mounts an image itself, and not a writable copy of it.
-func (e Entry) isBareImage() bool { return e.Identity.Kind == grant.KindImage && e.Copy == "" }
 
 // OnDevice reports whether the held mount or one of its submounts is on the filesystem dev.
 func (h Held) OnDevice(dev mnt.Dev) bool {

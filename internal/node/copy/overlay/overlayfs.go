@@ -144,10 +144,10 @@ func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack upperdir.Stack,
 // attachIDMappedBase attaches an idmapped mount of the base, and opens it.
 func (d directory) attachIDMappedBase(base *beneath.Dir, lower lowerLayers) (*beneath.Dir, error) {
 	mapped, err := d.attachIDMapped(base, lower.ids, idmappedBase)
-	if !errors.Is(err, mnt.ErrNotIDMappable) || lower.base.CloneIDMapped == nil {
+	if !errors.Is(err, mnt.ErrNotIDMappable) || lower.base.CloneLayers == nil {
 		return mapped, err
 	}
-	clone, err := lower.base.CloneIDMapped(lower.ids)
+	clone, err := lower.base.CloneLayers(lower.ids)
 	if err != nil {
 		return nil, fmt.Errorf("mapping the IDs of the base's layers: %w", err)
 	}
@@ -190,7 +190,8 @@ func (d directory) mountOverlay(disk *beneath.Dir, lower ...*beneath.Dir) (mnt.D
 		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
 		// Otherwise renaming a directory of the base fails with EXDEV.
 		{Key: "redirect_dir", Value: "on"},
-		// All files get one st_dev and stable inode numbers, by which gVisor and the search for uses identify them.
+		// The files get one st_dev and stable inode numbers, by which gVisor and the search for uses identify them. See
+		// package procs for the exception.
 		{Key: "xino", Value: "on"},
 		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
 		{Key: "index", Value: "off"},

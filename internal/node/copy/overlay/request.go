@@ -55,9 +55,9 @@ type Base struct {
 	mnt.Detached
 	// ContentID identifies a base that its source has on the node. Dir is that of one which was unpacked from the store.
 	ContentID, Dir string
-	// CloneIDMapped, if not nil, returns an idmapped mount of the same files. It is called if the kernel cannot idmap
+	// CloneLayers, if not nil, returns an idmapped mount of the same files. It is called if the kernel cannot idmap
 	// Detached. Errors: mnt.ErrNotIDMappable.
-	CloneIDMapped func(mnt.IDMap) (mnt.Detached, error)
+	CloneLayers func(mnt.IDMap) (mnt.Detached, error)
 	Hooks
 }
 

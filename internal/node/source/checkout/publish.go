@@ -120,7 +120,7 @@ func (j *job) sanitizeGitDir() error {
 }
 
 // chownTree gives every file to the checkout's owner, so that git in the sandbox accepts the
-// repository's ownership. That grants no write access to the checkout, which is mounted read-only or
+// repository's ownership. That grants no write access to the checkout, which is mounted only
 // as the lower layer of an overlay. It returns the disk usage.
 func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 	if err := tree.Chmod(".", 0o755); err != nil {

@@ -65,6 +65,9 @@ type Mount struct {
 	mnt.Detached
 	// ContentID lets the source find exactly this content again, or is "" if the grant's fields do.
 	ContentID string
+	// CacheKey is set if the files never change, and the node keeps one copy of them for Pods that have nothing else in
+	// common. Mounts with equal keys show the same copy. Mounters.Mount returns a new overlay of it.
+	CacheKey string
 	// Done, if not nil, must be called once, after the attach attempt. If the attach failed, it ends the lease on the
 	// mount's resources, which otherwise lasts until Mounter.Release.
 	Done func(attached bool)
@@ -72,9 +75,9 @@ type Mount struct {
 	Holder holder.Ref
 	// Copy is the ID of the writable copy that the mount shows, or "".
 	Copy string
-	// CloneIDMapped, if not nil, returns an idmapped mount of the same files. It is called before Done, if the kernel
-	// cannot idmap Detached. Errors: mnt.ErrNotIDMappable.
-	CloneIDMapped func(mnt.IDMap) (mnt.Detached, error)
+	// CloneLayers is set if Detached may be an overlay. It returns a new overlay of the same layers, which is idmapped
+	// unless the mapping is zero. It is called before Done. Errors: mnt.ErrNotIDMappable if the layers are unusable.
+	CloneLayers func(mnt.IDMap) (mnt.Detached, error)
 	// CopyHooks apply if the mount is the base of a copy-on-write mount.
 	CopyHooks overlay.Hooks
 	// Note is an optional remark for the Pod's status.
@@ -96,6 +99,7 @@ type Attachment struct {
 	Secret   secret.Ref // Name is "" if the grant names no Secret
 	Holder   holder.Ref
 	Copy     string // Mount.Copy
+	CacheKey string // Mount.CacheKey
 }
 
 // Key identifies the mount on this node: "POD-UID/TARGET".

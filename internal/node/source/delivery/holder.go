@@ -26,7 +26,7 @@ import (
 const pullTimeout = 30 * time.Minute
 
 // Holder is the mounter for PersistentVolumeClaims and images. kubelet mounts each of them in a holder Pod, the agent
-// keeps a clone of that mount (an anchor, see package anchor), and every grant is a bind mount of the anchor.
+// keeps a clone of that mount (an anchor, see package anchor), and every grant starts as a bind mount of the anchor.
 type Holder struct {
 	Defaults
 	Pods   Pods
@@ -95,7 +95,8 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	mount.Holder = a.Ref()
 	if g.Kind() == grant.KindImage {
-		mount.CloneIDMapped = d.layerCloner(ctx, a, g.Flags())
+		mount.CacheKey = mount.Holder.ID // not the digest: the image of a holder that has exited lists as empty
+		mount.CloneLayers = d.layerCloner(ctx, a, g.Flags())
 	}
 	if digest := mount.Holder.Digest; digest != "" {
 		mount.Note = "image " + digest
@@ -140,7 +141,7 @@ func (d *Holder) clone(ctx context.Context, a *anchor.Anchor, g Grant) (Mount, e
 	}, Mount.Close, volumeKey(a.Ref()))
 }
 
-// layerCloner returns the Mount.CloneIDMapped of an image. It uses the layers of the overlay that the container runtime
+// layerCloner returns the Mount.CloneLayers of an image. It uses the layers of the overlay that the container runtime
 // has mounted, which stay on the node as long as the holder does.
 func (d *Holder) layerCloner(ctx context.Context, a *anchor.Anchor, flags mnt.Flags) func(mnt.IDMap) (mnt.Detached, error) {
 	ref := a.Ref()
@@ -153,7 +154,7 @@ func (d *Holder) layerCloner(ctx context.Context, a *anchor.Anchor, flags mnt.Fl
 			defer root.Close()
 			clone, err := ids.CloneOverlay(root, d.RuntimeNamespace, flags)
 			if errors.Is(err, mnt.ErrNotIDMappable) { // the cause names the node's paths, so the status omits it
-				d.Config.Log.Warn("idmapping the layers of an image", "holder", ref.Name, "error", err)
+				d.Config.Log.Warn("mounting the layers of an image", "holder", ref.Name, "error", err)
 				return nil, errImageNotIDMappable
 			}
 			return clone, err

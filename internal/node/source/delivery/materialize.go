@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"log/slog"
 	"sync"
 	"time"
@@ -12,7 +13,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
-	"github.com/datalayer/node-mounts/internal/node/source/cache"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -98,7 +98,7 @@ func (d *Materialize) openStore(ctx context.Context) {
 	}
 	keys := d.Copies()
 	for _, a := range d.attachments() {
-		keys[a.Key()] = checkoutKey(a.Record)
+		keys[a.Key()] = a.CacheKey
 	}
 	missing := store.Recover(keys)
 	accepted := d.setStore(store, nil)
@@ -110,10 +110,6 @@ func (d *Materialize) openStore(ctx context.Context) {
 		d.Log.Warn("mounted checkouts are missing from the disk", "mounts", missing)
 	}
 }
-
-// checkoutKey returns the store's key for a mounted checkout. The root of a bind mount is the path of its source within
-// its filesystem.
-func checkoutKey(rec mnt.Record) string { return cache.KeyOf(rec.Root) }
 
 // setStore records the result of opening the store. It returns false after Close.
 func (d *Materialize) setStore(store Checkouts, err error) bool {
@@ -138,6 +134,21 @@ func (d *Materialize) currentStore() (Checkouts, error) {
 // Status implements Mounter.
 func (*Materialize) Status(Attachment) Status { return Status{Recovery: RecoverByRemount} }
 
+// Probe implements Mounter. It reads .git, because overlayfs can list the root of a deleted checkout from its cache.
+func (*Materialize) Probe(_ context.Context, _ Attachment, inRoot RootFunc) error {
+	return inRoot(func(root *beneath.Dir) error {
+		git, err := root.Open(".git")
+		if errors.Is(err, fs.ErrNotExist) {
+			return mountcheck.ErrDeleted
+		}
+		if err != nil {
+			return err
+		}
+		defer git.Close()
+		return mountcheck.ReadDir(git)
+	})
+}
+
 // Mount implements Mounter.
 func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	store, err := d.currentStore()
@@ -160,7 +171,7 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 		store.Release(request.Consumer)
 		return Mount{}, err
 	}
-	return Mount{Detached: detached, Done: func(attached bool) {
+	return Mount{Detached: detached, CacheKey: content.Key, Done: func(attached bool) {
 		if !attached {
 			store.Release(request.Consumer)
 		}

@@ -76,6 +76,10 @@ type Mounters struct {
 	// ByDelivery may be changed before the agent starts, as tests do.
 	ByDelivery ByDelivery
 
+	// budget and timeout limit the calls that Mount itself makes on storage.
+	budget  *deadline.Budget
+	timeout time.Duration
+
 	// These also keep something for the whole node, which the agent and its metrics ask for.
 	overlay *Overlay
 	process *Process
@@ -107,7 +111,7 @@ func NewMounters(c Config) Mounters {
 	}
 	sources[grant.DeliveryOverlay] = copies
 	git.Copies = copies.baseKeys
-	return Mounters{ByDelivery: sources, overlay: copies, process: process}
+	return Mounters{ByDelivery: sources, budget: c.Budget, timeout: c.StorageTimeout, overlay: copies, process: process}
 }
 
 func (c Config) newStore(bind *Bind) store.NodeStore {

@@ -258,10 +258,10 @@ func (d *Overlay) mountCopy(ctx context.Context, g Grant, r overlay.Request, bef
 	return d.workspaces.Mount(ctx, workspace.Request{Request: r, Takeover: takeover, MinRecord: g.MinRecord(), BeforeOpen: beforeOpen})
 }
 
-// endLease reports to the source of a base that the mount has failed.
-func endLease(base Mount) {
-	if base.Done != nil {
-		base.Done(false)
+// endLease reports to the source of a mount that it will not be attached.
+func endLease(m Mount) {
+	if m.Done != nil {
+		m.Done(false)
 	}
 }
 
@@ -289,7 +289,7 @@ func pinBase(r *overlay.Request, base Mount) error {
 		}
 	}
 	r.OpenBase = func(context.Context, overlay.BaseRequest) (overlay.Base, error) {
-		return overlay.Base{Detached: base.Detached, CloneIDMapped: base.CloneIDMapped, Hooks: base.CopyHooks}, nil
+		return overlay.Base{Detached: base.Detached, CloneLayers: base.CloneLayers, Hooks: base.CopyHooks}, nil
 	}
 	r.Base.Source = base.ContentID
 	if r.Key.Workspace != "" { // its final save reads the base after the Pod's mount is gone

@@ -14,11 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// CloneOverlay returns a detached, read-only, idmapped mount with the files of an overlay, which most kernels cannot
-// idmap as a whole. Like a container runtime, it stacks idmapped mounts of the overlay's lower layers instead.
+// CloneOverlay returns a new detached, read-only overlay with the files of another. Like a container runtime, it stacks
+// that overlay's lower layers. It idmaps each of them unless m is zero: most kernels cannot idmap an overlay as a whole.
 //
 // root is the root of an overlay that is attached in this process's mount namespace. A trusted program must have
 // mounted it, because the paths of the layers come from its mount options. Those paths are resolved in the mount
@@ -39,17 +38,20 @@ func (m IDMap) CloneOverlay(root *beneath.Dir, namespacePath string, flags Flags
 	if err != nil {
 		return nil, err
 	}
-	userns, err := m.newUserNamespace() // without the extra ID of ApplyToLayer, which only an overlay that writes needs
-	if err != nil {
-		return nil, err
+	var userns *os.File
+	if !m.IsZero() {
+		userns, err = m.newUserNamespace() // without the extra ID of ApplyToLayer, which only an overlay that writes needs
+		if err != nil {
+			return nil, err
+		}
+		defer userns.Close()
 	}
-	defer userns.Close()
 	var mount Detached
 	err = inCopyOfNamespace(namespacePath, func() (err error) {
 		if err := layers.check(rootStat.Ctim); err != nil {
 			return fmt.Errorf("%w: %w", ErrNotIDMappable, err)
 		}
-		mount, err = layers.mountIDMapped(userns, flags|ReadOnly)
+		mount, err = layers.mount(userns, flags)
 		return err
 	})
 	return mount, err
@@ -153,9 +155,9 @@ func (o overlayLayers) check(rootCtime unix.Timespec) error {
 	return nil
 }
 
-// mountIDMapped returns a detached overlay of the lower layers. It must be called inside inCopyOfNamespace, because it
-// leaves mounts behind: before Linux 6.15, overlayfs accepts only layers that are attached.
-func (o overlayLayers) mountIDMapped(userns *os.File, flags Flags) (Detached, error) {
+// mount returns a detached overlay of the lower layers, which are idmapped unless userns is nil. It must be called inside
+// inCopyOfNamespace.
+func (o overlayLayers) mount(userns *os.File, flags Flags) (Detached, error) {
 	layers := o.lower
 	if len(layers) == 1 {
 		// A read-only overlay needs two layers. A bind mount is no alternative: through the layer's own inodes, a
@@ -163,73 +165,30 @@ func (o overlayLayers) mountIDMapped(userns *os.File, flags Flags) (Detached, er
 		// empty, and on the same filesystem, which an overlay above this one needs to give all its files one st_dev.
 		layers = []string{o.lower[0], o.upper}
 	}
-	// The mount points need a directory that always exists and contains no layer. From here on, this thread has no /proc.
-	const scratch, merged = "/proc", "merged"
-	if err := unix.Mount("scratch", scratch, "tmpfs", 0, ""); err != nil {
-		return nil, fmt.Errorf("mount a tmpfs for the layers: %w", err)
-	}
-	// Relative names fit 500 layers into the options of mount(2), and keep the node's paths out of a tenant's mountinfo.
-	if err := unix.Chdir(scratch); err != nil {
-		return nil, os.NewSyscallError("chdir", err)
+	if err := enterScratchDir(); err != nil {
+		return nil, err
 	}
 	names := make([]string, len(layers))
 	for i, layer := range layers {
 		names[i] = strconv.Itoa(i)
-		if err := attachIDMapped(layer, names[i], userns); err != nil {
-			return nil, fmt.Errorf("idmap the layer %s: %w", layer, err)
+		if err := bindLayer(layer, names[i], userns); err != nil {
+			return nil, fmt.Errorf("mount the layer %s: %w", layer, err)
 		}
 	}
-	if err := os.Mkdir(merged, 0o700); err != nil {
-		return nil, err
-	}
-	// This uses mount(2), because fsconfig(2) limits a value to 255 bytes.
-	options := append([]string{"lowerdir=" + strings.Join(names, ":"), "index=off"}, o.formatOptions...)
-	if err := unix.Mount("image", merged, "overlay", unix.MS_RDONLY, strings.Join(options, ",")); err != nil {
-		return nil, fmt.Errorf("mount an overlay of the idmapped layers: %w", err)
-	}
-	root, err := beneath.OpenRoot(filepath.Join(scratch, merged))
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	return new(Kernel).Clone(root, flags)
+	return mountLayers(names, o.formatOptions, flags)
 }
 
-// attachIDMapped creates the directory point, and attaches an idmapped mount of the directory source there.
-func attachIDMapped(source, point string, userns *os.File) error {
+// bindLayer creates the directory point, and bind-mounts source there. It idmaps that mount unless userns is nil.
+func bindLayer(source, point string, userns *os.File) error {
 	fd, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("open_tree", err)
 	}
 	defer unix.Close(fd)
-	if err := setIDMap(fd, userns); err != nil {
-		return err
-	}
-	if err := os.Mkdir(point, 0o700); err != nil {
-		return err
-	}
-	return os.NewSyscallError("move_mount", unix.MoveMount(fd, "", unix.AT_FDCWD, point, unix.MOVE_MOUNT_F_EMPTY_PATH))
-}
-
-// inCopyOfNamespace runs call on a thread in a new copy of the mount namespace at path. What call attaches is visible
-// nowhere else, and disappears with the thread, even if this process is killed.
-func inCopyOfNamespace(path string, call func() error) error {
-	return thread.RunDisposable(func() error {
-		// setns(2) refuses a thread that shares its root directory with others.
-		if err := unix.Unshare(unix.CLONE_FS); err != nil {
-			return os.NewSyscallError("unshare", err)
-		}
-		if err := thread.Enter(path, unix.CLONE_NEWNS); err != nil {
+	if userns != nil {
+		if err := setIDMap(fd, userns); err != nil {
 			return err
 		}
-		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-			return os.NewSyscallError("unshare", err)
-		}
-		// Without this, the mounts of call would propagate to the original, and could cover the node's /proc.
-		// MS_PRIVATE would prevent that too, but would keep alive the filesystems that the original unmounts meanwhile.
-		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-			return fmt.Errorf("make the new namespace a slave: %w", err)
-		}
-		return call()
-	})
+	}
+	return attachLayer(fd, point)
 }
