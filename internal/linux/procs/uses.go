@@ -44,34 +44,65 @@ func (u Use) String() string {
 // The call may block on storage, so apply a timeout. It stops when ctx is done. Errors:
 // ErrIncomplete with a partial result, also if a descriptor waits in a socket.
 func (f *Finder) FindUses(ctx context.Context, ps []Process, devs map[mnt.Dev]bool, attached map[int]bool) ([]Use, error) {
-	nodeMountIDs := sync.OnceValue(f.nodeMountIDs) // read only if there is a candidate
-	isDetached := func(dev mnt.Dev, mount int) bool { return devs[dev] && !attached[mount] && !nodeMountIDs()[mount] }
+	search := &useSearch{devs: devs, attached: attached, nodeMounts: sync.OnceValue(f.nodeMounts), superblocks: map[mnt.Dev]mnt.Dev{}}
 	var found []Use
 	var readErrs readErrors
 	for _, p := range ps {
-		uses, err := f.firstUses(ctx, p, isDetached, &readErrs)
+		uses, err := f.firstUses(ctx, p, search, &readErrs)
 		readErrs.add(p.PID, err)
 		found = append(found, uses...)
 	}
 	return found, readErrs.err("users of a mount")
 }
 
-// nodeMountIDs returns the mount IDs in the mountinfo of pid 1. The set is empty if that file
-// cannot be read.
-func (f *Finder) nodeMountIDs() map[int]bool {
-	table, _ := os.ReadFile(filepath.Join(f.dir, "1/mountinfo"))
-	ids := map[int]bool{}
-	for line := range strings.Lines(string(table)) {
-		first, _, _ := strings.Cut(line, " ")
-		id, _ := strconv.Atoi(first)
-		ids[id] = true
+// mountSet has the IDs and devices of a mount table.
+type mountSet struct {
+	ids  map[int]bool
+	devs map[mnt.Dev]bool
+}
+
+// nodeMounts returns the mounts in the mountinfo of pid 1. The set is empty if that file cannot be read.
+func (f *Finder) nodeMounts() mountSet {
+	table, _ := mnt.ReadMountinfo(filepath.Join(f.dir, "1/mountinfo"))
+	set := mountSet{ids: map[int]bool{}, devs: map[mnt.Dev]bool{}}
+	for _, m := range table {
+		set.ids[m.ID], set.devs[m.Dev] = true, true
 	}
-	return ids
+	return set
+}
+
+// useSearch is the state of one call of FindUses.
+type useSearch struct {
+	devs       map[mnt.Dev]bool
+	attached   map[int]bool
+	nodeMounts func() mountSet // read only if there is a candidate
+	// superblocks caches the results of superblockDevice, by st_dev.
+	superblocks map[mnt.Dev]mnt.Dev
+}
+
+// match returns the device of a file's mount, and whether that mount counts.
+func (s *useSearch) match(path string, stx *unix.Statx_t) (dev mnt.Dev, counts bool, err error) {
+	dev, mount := mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, int(stx.Mnt_id)
+	if s.attached[mount] {
+		return dev, false, nil
+	}
+	deviceIsUncertain := !s.devs[dev] && mayHavePseudoDevice(stx) && !s.nodeMounts().devs[dev]
+	if deviceIsUncertain {
+		superblock, isKnown := s.superblocks[dev]
+		if !isKnown {
+			if superblock, err = superblockDevice(path); err != nil {
+				return dev, false, err
+			}
+			s.superblocks[dev] = superblock
+		}
+		dev = superblock
+	}
+	return dev, s.devs[dev] && !s.nodeMounts().ids[mount], nil
 }
 
 // firstUses returns, for each device, the first reference that p holds to a detached mount of it.
 // Errors for individual references are added to readErrs.
-func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev mnt.Dev, mount int) bool, readErrs *readErrors) (uses []Use, err error) {
+func (f *Finder) firstUses(ctx context.Context, p Process, search *useSearch, readErrs *readErrors) (uses []Use, err error) {
 	d, err := f.reopen(p)
 	if err != nil {
 		return nil, err
@@ -82,7 +113,7 @@ func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev m
 			return uses, err
 		}
 		var stx unix.Statx_t
-		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID|unix.STATX_TYPE, &stx)
+		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID|unix.STATX_TYPE|unix.STATX_INO, &stx)
 		if err != nil {
 			readErrs.add(p.PID, err)
 			continue
@@ -90,9 +121,10 @@ func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev m
 		if stx.Mode&unix.S_IFMT == unix.S_IFSOCK && d.queuesDescriptors(link) {
 			readErrs.add(d.namespacePID(p.PID), errQueuedDescriptor)
 		}
-		dev := mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
+		dev, counts, err := search.match(d.path(link.path), &stx)
+		readErrs.add(p.PID, err)
 		alreadyFound := slices.ContainsFunc(uses, func(u Use) bool { return u.Dev == dev })
-		if alreadyFound || !isDetached(dev, int(stx.Mnt_id)) {
+		if alreadyFound || !counts {
 			continue
 		}
 		if d.isGVisor() {
