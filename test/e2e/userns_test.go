@@ -165,6 +165,7 @@ func kindsInUserNamespaces(t *testing.T, w *usernsWorld) {
 		owner := map[string]string{"user": "1000:100\n", "root": "0:0\n"}[p.Name]
 		w.wantOutput(t, p, "cd "+inPod+"; for dir in ada disk app data scratch cow; do echo new >$dir/"+p.Name+"; stat -c %u:%g $dir/"+p.Name+"; done", strings.Repeat(owner, 6))
 		w.wantOutput(t, p, "cd "+inPod+"; echo new >bucket/"+p.Name+"; echo more | tee -a app/README.md >>data/train; rm app/run.sh; mv app/a app/moved; cat keys/* >/dev/null; "+
+			"for i in $(seq 100); do [ -e bucket/user ] && break; sleep 0.1; done; "+ // a name from another Pod can lag by a second
 			"cat bucket/user code/README.md mnist/train tools/VERSION data/train", "new\nread me\ntrain\n1.0\ntrain\nmore\n")
 		w.wantOutput(t, p, "cd "+inPod+"; stat -L -c %u:%g ada ada/user disk disk/user bucket/user app/README.md code/README.md mnist/train keys/* | uniq; stat -c %u tools/work cow/work",
 			fmt.Sprintf("1000:100\n%d\n%[1]d\n", tenantUID))
