@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNotIDMappable means that a mount's filesystem does not support idmapped mounts on this kernel, or that the
-// mount is idmapped already.
+// mount is idmapped already. CloneOverlay also returns it, even without a mapping, if it cannot use an overlay's layers.
 var ErrNotIDMappable = errors.New("the filesystem cannot be idmapped")
 
 // IDMap is the mapping of a user namespace. Its user IDs 0 to Size-1 are the node's UID to UID+Size-1, and likewise
