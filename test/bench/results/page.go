@@ -50,7 +50,7 @@ cores here. The other half locks the workspace in the bucket, mounts it, and con
 A warm Pod switches to the requested image, while a cold sandbox is a new Pod with that image. In both cases, the node
 has already pulled the image.`},
 		{"holders", "Mounting a volume or an image", chartImage, `
-The first mount on a node starts a helper Pod, so it is no faster than a new Pod. Later mounts reuse the helper.`},
+The first mount on a node starts a helper Pod, so it takes about as long as a new Pod. Later mounts reuse the helper.`},
 		{"copies", "Copying a repository", chartImage, `
 Once a node has fetched a commit, a writable copy takes the same time for a large repository as for a small one.`},
 		{"buckets", "Reading and writing a mounted bucket", chartImage, `
