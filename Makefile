@@ -496,7 +496,7 @@ publish: $(RELEASE_TOOLS)/installed
 
 check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and the release scripts (micromamba)
 	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
-	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,base-images build-images docker-runc emulate image-index kubernetes-programs publish quickstart release root-assets soak soak-record version wine with-docker)
+	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,base-images build-images docker-runc emulate image-index kubernetes-programs publish quickstart release root-assets soak version wine with-docker)
 
 $(KUBERNETES)/installed:     PACKAGES = $(KUBERNETES_PACKAGES)
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
@@ -523,29 +523,15 @@ SOAK       := $(SOAK_PARTS:%=soak-%)
 # At full size, a test on real nodes needs the machine to itself.
 SOAK_ENV    = E2E_JOBS=1
 
-# The commit under test, read before a part's prerequisites run. It is empty, so that no pass is recorded, if there
-# are local changes, or if a variable on the command line could change what is tested.
-SOAK_COMMIT := $(if $(MAKEOVERRIDES),,$(if $(filter $(SOAK),$(MAKECMDGOALS)),$(shell tools/soak-record commit)))
-
-.PHONY: soak soak-parts soak-status soak-stalest soak-check $(SOAK)
+.PHONY: soak soak-parts $(SOAK)
 soak: ## run the long and full-size tests (root; hours; `make soak-PART` runs one of `make soak-parts`)
 	$(MAKE) --keep-going --jobs=1 $(SOAK)
 
 soak-parts:
 	@echo $(SOAK_PARTS)
 
-soak-status: ## list the parts of `make soak` with the last commit on which each passed, the stalest first
-	@tools/soak-record list $(SOAK_PARTS)
-
-soak-stalest: ## run the part of `make soak` whose last pass is the oldest (root; up to an hour)
-	$(MAKE) soak-$(firstword $(shell tools/soak-record list $(SOAK_PARTS)))
-
-soak-check: ## fail unless every part of `make soak` has passed on this commit, as a release requires
-	@tools/soak-record check $(SOAK_PARTS)
-
 $(SOAK): soak-%: kubernetes $(MINIO)/installed test-debs
 	$(TEST_ENV) $(SOAK_ENV) tools/soak run $* $(SOAK_FLAGS)
-	@tools/soak-record pass $* '$(SOAK_COMMIT)'
 
 # What some parts run or need besides their tests.
 soak-newest: test-newest
