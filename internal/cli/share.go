@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -41,6 +40,7 @@ type shareOptions struct {
 	relay    string
 	caFile   string
 	readOnly bool
+	writable bool
 	unsafe   bool // allows changes to protected files
 	sandbox  string
 	duration time.Duration
@@ -60,30 +60,32 @@ func newShare() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "share FOLDER",
 		Short: "Share a folder on this computer with a sandbox, until Ctrl-C",
-		Long: `share lets a sandbox read and write a folder on this computer, without copying it. With
---pod it mounts the folder in that running Pod, under /mnt/datalayer. Otherwise it prints
-the command that mounts the folder in a sandbox. The sandbox loses access when share
-exits. share serves no file outside the folder, and none that matches --exclude.
+		Long: `share lets a sandbox read a folder on this computer, without copying it. With --pod it
+mounts the folder in that running Pod, under /mnt/datalayer. Otherwise it prints the
+command that mounts the folder in a sandbox. The sandbox loses access when share exits.
+share serves no file outside the folder, and none that matches --exclude.
 
-A sandbox that can write the folder can run code on this computer, through Git or other
-tools that you use there. For code that you distrust, use --read-only, or give it a
-writable copy and fetch its changes with "node-mounts export".
+With --writable, the sandbox can also change the folder, and so run code on this computer
+through Git or other tools that you use there. Give code that you distrust a writable
+copy instead, and fetch its changes with "node-mounts export".
 
 Both sides connect to a relay, which cannot decrypt their traffic. Set ` + relayVariable + `
 to its address and ` + relayTokenVariable + ` to your token (see "node-mounts relay").`,
 		Example: `  ` + relayVariable + `=https://relay.example.org ` + relayTokenVariable + `=… node-mounts share ~/thesis --pod sandbox
-  node-mounts share ~/thesis --exclude .env --exclude '*.key' --sandbox-only node_modules`,
+  node-mounts share ~/thesis --exclude .env --exclude '*.key'
+  node-mounts share ~/thesis --writable --sandbox-only node_modules`,
 		Args: cmdline.ArgsBetween(1, 1, "a FOLDER"),
 		RunE: func(cmd *cobra.Command, args []string) error { return s.run(cmd, args[0]) },
 	}
 	f := cmd.Flags()
 	f.StringVar(&s.relay, "relay", os.Getenv(relayVariable), "address of the relay, https://HOST")
 	f.StringVar(&s.caFile, "relay-ca-file", os.Getenv(relayCAVariable), "PEM file with additional CA certificates for the relay")
-	f.BoolVar(&s.readOnly, "read-only", false, "share the folder read-only")
+	f.BoolVar(&s.writable, "writable", false, "let the sandbox change the folder, which lets it run code on this computer")
+	f.BoolVar(&s.readOnly, "read-only", true, "share the folder read-only, unless --writable is given")
 	f.BoolVar(&s.unsafe, share.AllowProtectedFlag, false, "let the sandbox change files that Git and editors on this computer execute, such as .git/config and .vscode; needed for git init and git clone")
 	f.StringArrayVar(&s.allowed, share.AllowPathFlag, nil, "let the sandbox change this protected `PATH`, relative to FOLDER and outside .git; may be repeated")
-	f.StringArrayVar(&s.patterns, "exclude", nil, "hide paths that match this .gitignore pattern, relative to FOLDER; may be repeated")
-	f.StringArrayVar(&s.files, "exclude-from", nil, "file of .gitignore patterns, which --exclude overrides; may be repeated")
+	f.StringArrayVar(&s.patterns, "exclude", nil, "hide this path, or the paths in FOLDER that match this .gitignore pattern; may be repeated")
+	f.StringArrayVar(&s.files, "exclude-from", nil, "file with one path or pattern on each line, which --exclude overrides; may be repeated")
 	f.StringArrayVar(&s.sandboxOnly, "sandbox-only", nil, "give the sandbox its own `DIR`, which is discarded with the mount: a name at any depth, or a path relative to FOLDER; may be repeated")
 	f.DurationVar(&s.duration, "for", 24*time.Hour, "stop sharing after this duration")
 	f.DurationVar(&s.stallTimeout, "stall-timeout", share.DefaultStallTimeout, "how long calls in the sandbox wait during a network outage before they fail, up to 1h")
@@ -96,7 +98,7 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 }
 
 // writableWarning is printed when a writable share starts. docs/adr/0033 says why no protection can replace it.
-const writableWarning = "warning: a sandbox that can write this folder can run code on this computer; if you distrust it, use --read-only or an export"
+const writableWarning = "warning: a sandbox that can write this folder can run code on this computer; if you distrust it, omit --writable or use an export"
 
 // shutdownTimeout limits the cleanup after sharing stops.
 const shutdownTimeout = time.Minute
@@ -123,7 +125,7 @@ func shareOwner() string {
 }
 
 func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
-	if err := s.checkFlags(); err != nil {
+	if err := errors.Join(s.checkFlags(), s.chooseMode(cmd)); err != nil {
 		return cmdline.Usage(err, "")
 	}
 	debug.SetMemoryLimit(share.MemoryLimit)
@@ -145,6 +147,8 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	}
 	if !s.readOnly {
 		fmt.Fprintln(cmd.ErrOrStderr(), writableWarning)
+	} else if !cmd.Flags().Changed("read-only") {
+		fmt.Fprintln(cmd.ErrOrStderr(), "The sandbox can only read the folder. To let it write, pass --writable.")
 	}
 	err = s.serve(cmd, relay, folder, bridge)
 	if refused, ok := errors.AsType[*conn.RefusedError](err); ok {
@@ -173,6 +177,23 @@ func (s *shareOptions) checkFlags() error {
 		return errors.New("--policy requires --pod")
 	case hasPod && s.sandbox != "":
 		return errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod")
+	}
+	return nil
+}
+
+// chooseMode sets s.readOnly. It returns an error if the flags leave in doubt whether the user wants a writable share.
+func (s *shareOptions) chooseMode(cmd *cobra.Command) error {
+	if cmd.Flags().Changed("read-only") {
+		if s.readOnly && s.writable {
+			return errors.New("--read-only cannot be combined with --writable")
+		}
+		return nil
+	}
+	s.readOnly = !s.writable
+	for _, flag := range []string{"sandbox-only", share.AllowProtectedFlag, share.AllowPathFlag} {
+		if s.readOnly && cmd.Flags().Changed(flag) {
+			return fmt.Errorf("--%s requires --writable", flag)
+		}
 	}
 	return nil
 }
@@ -299,28 +320,6 @@ func (s *shareOptions) allow(cmd *cobra.Command, folder *share.Folder) error {
 				return false
 			}
 		}
-	}
-	return nil
-}
-
-// exclude hides the paths that --sandbox-only, --exclude-from and --exclude select.
-func (s *shareOptions) exclude(folder *share.Folder) error {
-	if err := folder.SandboxOnly(s.sandboxOnly); err != nil {
-		return cmdline.Usage(fmt.Errorf("--sandbox-only: %w", err), "use a name such as node_modules, or a path such as web/dist")
-	}
-	if len(s.files)+len(s.patterns) == 0 {
-		return nil
-	}
-	var lines []string
-	for _, file := range s.files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			return fmt.Errorf("--exclude-from: %w", err)
-		}
-		lines = append(lines, strings.TrimPrefix(string(text), "\ufeff")) // Windows editors add a byte order mark
-	}
-	if err := folder.Exclude(strings.Join(append(lines, s.patterns...), "\n")); err != nil {
-		return cmdline.Usage(err, "see `git help ignore` for the pattern syntax")
 	}
 	return nil
 }

@@ -151,7 +151,7 @@ func TestAFolderCanBeSharedAsDocumented(t *testing.T) {
 	must(t, os.Mkdir("/mnt/thesis", 0o755))
 
 	at := relayAt(t)
-	share := run(t, "node-mounts share "+thesis, at, token)
+	share := run(t, "node-mounts share --writable "+thesis, at, token)
 	bridge := run(t, share.mountCommand())
 	if first := bridge.until("status"); first != `{"status":"connected"}` {
 		t.Fatal(first)
@@ -181,7 +181,7 @@ func TestAFolderCanBeSharedAsDocumented(t *testing.T) {
 	for _, name := range []string{".env", "a.key", "public.key"} {
 		must(t, os.WriteFile(filepath.Join(thesis, name), nil, 0o644))
 	}
-	share = run(t, "node-mounts share "+thesis+" --exclude .env --exclude-from "+thesis+"/.gitignore --exclude '!public.key'", at, token)
+	share = run(t, "node-mounts share --writable "+thesis+" --exclude .env --exclude-from "+thesis+"/.gitignore --exclude '!public.key'", at, token)
 	run(t, share.mountCommand()).until("connected")
 	if text, err := os.ReadFile("/mnt/thesis/figure"); err != nil || string(text) != "two" {
 		t.Errorf("mounted again, the sandbox reads %q, %v", text, err)
@@ -205,9 +205,9 @@ func TestARelayWithAPrivateCAIsTrusted(t *testing.T) {
 
 	_, relay := startRelay(t, "--tls-cert "+cert+" --tls-key "+key)
 	at := "NODE_MOUNTS_RELAY=https://" + relay.Address
-	run(t, "node-mounts share "+thesis, at, token).until("pass its certificate with --relay-ca-file")
-	run(t, "node-mounts share --relay-ca-file "+key+" "+thesis, at, token).until("no certificate found in")
-	share := run(t, "node-mounts share "+thesis, at, token, "NODE_MOUNTS_RELAY_CA_FILE="+cert)
+	run(t, "node-mounts share --writable "+thesis, at, token).until("pass its certificate with --relay-ca-file")
+	run(t, "node-mounts share --writable --relay-ca-file "+key+" "+thesis, at, token).until("no certificate found in")
+	share := run(t, "node-mounts share --writable "+thesis, at, token, "NODE_MOUNTS_RELAY_CA_FILE="+cert)
 	run(t, share.mountCommand()).until("connected")
 }
 
@@ -218,7 +218,7 @@ func TestMountingNeedsAnEmptyDirectoryAndUnmountingWorksWhileBusy(t *testing.T) 
 	must(t, os.MkdirAll("/mnt/my thesis/full", 0o755))
 	thesis := filepath.Join(t.TempDir(), "my thesis")
 	must(t, os.Mkdir(thesis, 0o755))
-	share := run(t, "node-mounts share '"+thesis+"'", relayAt(t), token)
+	share := run(t, "node-mounts share --writable '"+thesis+"'", relayAt(t), token)
 	command := share.mountCommand()
 	bridge := run(t, command)
 	if output := bridge.until("status"); !strings.Contains(output, "is not empty") {
@@ -265,7 +265,7 @@ func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 	state := "--state " + filepath.Join(t.TempDir(), "bridges.json")
 
 	first, at := startRelay(t, state)
-	share := run(t, "node-mounts share "+thesis, "NODE_MOUNTS_RELAY=http://"+at.Address, token)
+	share := run(t, "node-mounts share --writable "+thesis, "NODE_MOUNTS_RELAY=http://"+at.Address, token)
 	run(t, share.mountCommand()).until("connected")
 	share.until("mounted in 1 sandbox")
 	must(t, first.cmd.Process.Signal(syscall.SIGTERM))
@@ -313,6 +313,9 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 		{"node-mounts share " + dir + "/none", "no such file", 1, []string{at, token}},
 		{"node-mounts share " + dir, "admin token", 1, []string{at, token + "-not"}},
 		{"node-mounts share --exclude '[a-' " + dir, "[a-", 2, []string{at, token}},
+		{"node-mounts share --exclude .env,id.key " + dir, "looks like a list", 2, []string{at, token}},
+		{"node-mounts share --read-only --writable " + dir, "cannot be combined", 2, []string{at, token}},
+		{"node-mounts share --sandbox-only .venv " + dir, "--sandbox-only requires --writable", 2, []string{at, token}},
 		{"node-mounts share --exclude-from none " + dir, "open none", 1, []string{at, token}},
 		{"node-mounts-relay", "NODE_MOUNTS_RELAY_TOKEN is not set", 2, nil},
 		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid b " + dir, "NODE_MOUNTS_BRIDGE_TOKEN is not set", 2, nil},
@@ -337,7 +340,7 @@ func TestStoppingAnOldMountLeavesTheNewOne(t *testing.T) {
 	at := relayAt(t)
 	mount := func() (share, bridge *program) {
 		t.Helper()
-		share = run(t, "node-mounts share --stall-timeout 0 "+thesis, at, token)
+		share = run(t, "node-mounts share --writable --stall-timeout 0 "+thesis, at, token)
 		bridge = run(t, share.mountCommand())
 		if output := bridge.until("status"); !strings.Contains(output, "connected") {
 			t.Fatal(output)
@@ -368,7 +371,7 @@ func TestAHungMountIsReportedAndCanBeUnmounted(t *testing.T) {
 	t.Cleanup(func() { _ = unix.Unmount("/mnt", unix.MNT_DETACH) })
 	thesis := filepath.Join(t.TempDir(), "thesis")
 	must(t, errors.Join(os.Mkdir(thesis, 0o755), os.Mkdir("/mnt/thesis", 0o755)))
-	share := run(t, "node-mounts share "+thesis, relayAt(t), token)
+	share := run(t, "node-mounts share --writable "+thesis, relayAt(t), token)
 	command := share.mountCommand()
 	hung := run(t, command)
 	hung.until("connected")

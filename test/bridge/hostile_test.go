@@ -35,7 +35,7 @@ func shareDisk(t *testing.T, size, flags string) sharedFolder {
 	dir := t.TempDir()
 	must(t, unix.Mount("disk", dir, "tmpfs", 0, "size="+size))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
-	p := run(t, "node-mounts share "+flags+" "+dir, relayAt(t), token)
+	p := run(t, "node-mounts share --writable "+flags+" "+dir, relayAt(t), token)
 	_, command, _ := strings.Cut(p.until("node-mounts-bridge"), "\n\n")
 	return sharedFolder{p, dir, strings.TrimSpace(command)}
 }

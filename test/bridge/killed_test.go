@@ -33,7 +33,7 @@ func TestKilledSharesMakeRoomForNewOnesAndASleepingLaptopKeepsItsOwn(t *testing.
 		must(t, err)
 		dir := filepath.Join(folders, folder)
 		must(t, os.Mkdir(dir, 0o755))
-		return run(t, "node-mounts share --stall-timeout 10m "+dir, "NODE_MOUNTS_RELAY=http://"+at.Address, "NODE_MOUNTS_RELAY_TOKEN="+issued.Token)
+		return run(t, "node-mounts share --writable --stall-timeout 10m "+dir, "NODE_MOUNTS_RELAY=http://"+at.Address, "NODE_MOUNTS_RELAY_TOKEN="+issued.Token)
 	}
 	shareAndKill := func(user, folder string) {
 		p := share(user, folder)

@@ -23,16 +23,13 @@ func shellIn(t *testing.T, dir, script string) {
 // shareRepository mounts a repository whose branch "team" changes protected files.
 func shareRepository(t *testing.T, flags string) (share *program, laptop, mount string) {
 	t.Helper()
-	laptop, mount = t.TempDir(), t.TempDir()
+	laptop = t.TempDir()
 	shellIn(t, laptop, `git init -qb main; git config user.name a; git config user.email a@example.org
 		mkdir src; echo old | tee src/a .pre-commit-config.yaml; git add .; git commit -m first
 		git switch -c team; mkdir .vscode; echo new | tee .pre-commit-config.yaml .vscode/tasks.json; git add .; git commit -m team
 		git switch main; echo mine >src/a; git commit -am mine`)
-	share = run(t, "node-mounts share "+laptop+" "+flags, relayAt(t), token)
-	command := share.mountCommand()
-	run(t, command[:strings.LastIndex(command, " ")+1]+mount).until("connected")
-	t.Cleanup(func() { _ = unix.Unmount(mount, unix.MNT_DETACH) })
-	return share, laptop, mount
+	share = run(t, "node-mounts share --writable "+laptop+" "+flags, relayAt(t), token)
+	return share, laptop, mountShare(t, share)
 }
 
 // The laptop's Git runs the editor, and so waits for the sandbox.
@@ -96,9 +93,9 @@ func TestGitChangesTheProtectedPathsThatTheUserAllowsAtAPrompt(t *testing.T) {
 
 func TestOnlyAWritableShareWarnsThatTheSandboxCanRunCode(t *testing.T) {
 	at := relayAt(t)
-	for flags, want := range map[string]int{"": 1, "--allow-protected-files": 1, "--read-only": 0} {
+	for flags, want := range map[string]int{"--writable": 1, "--writable --allow-protected-files": 1, "": 0, "--read-only": 0} {
 		start := run(t, "node-mounts share "+flags+" "+t.TempDir(), at, token).until("The folder is shared")
-		warnings := regexp.MustCompile(`(?m)^warning: .*run code on this computer.*--read-only.*export.*$`).FindAllString(start, -1)
+		warnings := regexp.MustCompile(`(?m)^warning: .*run code on this computer.*--writable.*export.*$`).FindAllString(start, -1)
 		if len(warnings) != want {
 			t.Errorf("share %s starts with:\n%s", flags, start)
 		}
@@ -109,7 +106,7 @@ func TestOnlyAWritableShareWarnsThatTheSandboxCanRunCode(t *testing.T) {
 func TestWithMinimalStatChecksGitRereadsNoFileAfterTheOtherSideHasRunIt(t *testing.T) {
 	laptop, mount := t.TempDir(), t.TempDir()
 	shellIn(t, laptop, `git init -q; echo a >a; touch -d yesterday a; chown 1234 a; git add a`)
-	command := run(t, "node-mounts share "+laptop, relayAt(t), token).mountCommand()
+	command := run(t, "node-mounts share --writable "+laptop, relayAt(t), token).mountCommand()
 	run(t, command[:strings.LastIndex(command, " ")+1]+mount).until("connected")
 	t.Cleanup(func() { _ = unix.Unmount(mount, unix.MNT_DETACH) })
 	// diff-files lists the files that git status would read.

@@ -145,7 +145,7 @@ func TestAFolderCanBeSharedThroughATLSIngress(t *testing.T) {
 			ingress.StartTLS()
 			must(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ingress.Certificate().Raw}), 0o644))
 
-			share := run(t, "node-mounts share "+thesis, "NODE_MOUNTS_RELAY="+ingress.URL, token, "NODE_MOUNTS_RELAY_CA_FILE="+ca)
+			share := run(t, "node-mounts share --writable "+thesis, "NODE_MOUNTS_RELAY="+ingress.URL, token, "NODE_MOUNTS_RELAY_CA_FILE="+ca)
 			command := share.mountCommand()
 			if !strings.Contains(command, "wss://"+host+"/bridges/") {
 				t.Fatal(command)

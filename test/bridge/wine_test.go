@@ -43,7 +43,7 @@ func TestTheWindowsBuildServesAMountUnderWine(t *testing.T) {
 	must(t, exec.Command("git", "init", "-q", laptop+"/git").Run())
 	must(t, exec.Command("git", "-C", laptop+"/git", "config", "core.fileMode", "false").Run()) // as Git for Windows does
 
-	share := run(t, `wine "$NODE_MOUNTS_EXE" share --exclude .env Z:`+laptop, relayAt(t), token)
+	share := run(t, `wine "$NODE_MOUNTS_EXE" share --writable --exclude .env Z:`+laptop, relayAt(t), token)
 	run(t, share.mountCommand()).until("connected")
 	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) {

@@ -129,7 +129,7 @@ func localDirectoryIsMountedInARunningPod(t *testing.T, w *usernsWorld) {
 	l := w.laptop
 	p := w.run(t, pooled(t, "sandbox", nil))
 
-	shared := l.share(t, p, "--stall-timeout=5s")
+	shared := l.share(t, p, "--writable", "--stall-timeout=5s")
 	w.in(t, p, "sh", "-c", "echo two >"+inPod+"/thesis/next")
 	if got, err := os.ReadFile(filepath.Join(l.dir, "next")); err != nil || string(got) != "two\n" {
 		t.Errorf("the laptop has %q, %v", got, err)
@@ -152,7 +152,7 @@ func localDirectoryIsMountedInARunningPod(t *testing.T, w *usernsWorld) {
 	must(t, shared.Process.Kill())
 	_ = shared.Wait()
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
-	shared = l.share(t, p)
+	shared = l.share(t, p, "--writable")
 
 	must(t, shared.Process.Signal(os.Interrupt))
 	if err := shared.Wait(); err != nil {
@@ -177,7 +177,7 @@ func localDirectoryIsMountedInARunningPod(t *testing.T, w *usernsWorld) {
 	w.mustGrant(t, p)
 
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
-	l.share(t, p, "--read-only")
+	l.share(t, p)
 	w.refused(t, p, "sh", "-c", "echo x >"+inPod+"/thesis/more")
 	w.remove(t, p)
 	w.leftNothing(t, p)

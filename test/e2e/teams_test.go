@@ -51,7 +51,7 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 		t.Errorf("the team's folder has %q, %v", note, err)
 	}
 
-	shared := l.share(t, ada)
+	shared := l.share(t, ada, "--writable")
 	must(t, shared.Process.Signal(os.Interrupt))
 	must(t, shared.Wait())
 	l.insideOnce(t, ada, "scratch", "team")

@@ -116,7 +116,7 @@ func bridgeInUserNamespaces(t *testing.T, w *usernsWorld) {
 	inline.Spec.HostUsers, inline.Spec.Containers[0].VolumeMounts[0].ReadOnly = ptr.To(false), true
 	inline = w.create(t, inline)
 	for p, owner := range map[*corev1.Pod]string{w.user: "1000:100\n", w.root: "0:0\n"} {
-		cmd := w.laptop.share(t, p, "--sandbox-only=node_modules")
+		cmd := w.laptop.share(t, p, "--writable", "--sandbox-only=node_modules")
 		w.wantOutput(t, p, fmt.Sprintf(script, inPod, p.Name), owner+owner)
 		must(t, cmd.Process.Signal(os.Interrupt))
 		must(t, cmd.Wait())

@@ -51,7 +51,7 @@ func (l *laptop) startsSharing(t *testing.T) (printed string, end func()) {
 	out := filepath.Join(t.TempDir(), "out")
 	file, err := os.Create(out)
 	must(t, err)
-	cmd := l.program(t, "node-mounts", "share", l.dir, "--stall-timeout=5s")
+	cmd := l.program(t, "node-mounts", "share", l.dir, "--writable", "--stall-timeout=5s")
 	cmd.Stdout = file
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })

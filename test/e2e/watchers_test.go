@@ -61,7 +61,7 @@ func (l *laptop) watchersReact(t *testing.T, name string, flags []string) {
 			inGVisor(r)
 		}
 	}))
-	l.share(t, p, flags...)
+	l.share(t, p, append([]string{"--writable"}, flags...)...)
 	if name == gvisor { // its inotify is its own, and reports nothing that happens on the node
 		l.in(t, p, "sh", "-c", "export WATCHFILES_FORCE_POLLING=1; "+startWatchers)
 	} else {

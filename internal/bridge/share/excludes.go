@@ -24,13 +24,21 @@ type excludes struct {
 // case. It returns an error for an invalid pattern. Call it before serving the folder.
 func (f *Folder) Exclude(lines string) error {
 	f.excludeLines = lines
-	exact := f.withSandboxOnly(lines)
-	folded := patternToken.ReplaceAllStringFunc(exact, foldToken)
-	f.excluded = &excludes{exact: newMatcher(exact), folded: newMatcher(folded)}
+	f.excluded = newExcludes(f.withSandboxOnly(lines))
 	if errs := f.excluded.exact.Errors(); len(errs) > 0 {
 		return errs[0]
 	}
 	return nil
+}
+
+func newExcludes(lines string) *excludes {
+	folded := patternToken.ReplaceAllStringFunc(lines, foldToken)
+	return &excludes{exact: newMatcher(lines), folded: newMatcher(folded)}
+}
+
+// match reports whether a slash-separated path or one of its parent directories matches.
+func (e *excludes) match(at string, isDir bool) bool {
+	return e.exact.MatchPath(at, isDir) || e.folded.MatchPath(foldCase(at), isDir)
 }
 
 func newMatcher(lines string) *gitignore.Matcher {
@@ -76,8 +84,7 @@ func (f *Folder) isExcluded(local string, isDir bool) bool {
 	if f.excluded == nil || local == "." {
 		return false
 	}
-	at := filepath.ToSlash(local)
-	return f.excluded.exact.MatchPath(at, isDir) || f.excluded.folded.MatchPath(foldCase(at), isDir)
+	return f.excluded.match(filepath.ToSlash(local), isDir)
 }
 
 // checkDirRename returns EACCES if renaming a directory would change whether any file in it is

@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
+	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+var lineEnd = regexp.MustCompile(`\r\n?|\n`)
+
+// exclude hides the paths that --sandbox-only, --exclude-from and --exclude select.
+func (s *shareOptions) exclude(folder *share.Folder) error {
+	if err := folder.SandboxOnly(s.sandboxOnly); err != nil {
+		return cmdline.Usage(fmt.Errorf("--sandbox-only: %w", err), "use a name such as node_modules, or a path such as web/dist")
+	}
+	if len(s.files)+len(s.patterns) == 0 {
+		return nil
+	}
+	var exclusions []share.Exclusion
+	for _, file := range s.files {
+		saved, err := os.ReadFile(file)
+		if err != nil {
+			return fmt.Errorf("--exclude-from: %w", err)
+		}
+		text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), saved) // PowerShell saves UTF-16
+		if err != nil {
+			return fmt.Errorf("--exclude-from: decoding %s: %w", file, err)
+		}
+		for i, line := range lineEnd.Split(string(text), -1) {
+			exclusions = append(exclusions, share.Exclusion{Text: line, Source: fmt.Sprintf("%s, line %d", file, i+1), InFile: true})
+		}
+	}
+	for _, pattern := range s.patterns {
+		lines := lineEnd.Split(pattern, -1) // as from --exclude "$(cat FILE)"
+		for _, line := range lines {
+			exclusions = append(exclusions, share.Exclusion{Text: line, Source: "--exclude", InFile: len(lines) > 1})
+		}
+	}
+	if err := folder.Hide(exclusions); err != nil {
+		return cmdline.Usage(err, "give a path in the folder, or a .gitignore pattern. To match an unusual character, put it in brackets, as in a[,]b")
+	}
+	return nil
+}
