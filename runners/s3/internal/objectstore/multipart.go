@@ -47,7 +47,8 @@ func (s *Store) createUpload(ctx context.Context, relPath string, in *s3.CreateM
 // [ErrUploadLost] if the server no longer has the upload.
 func (u *Upload) PutPart(ctx context.Context, number int32, content *io.SectionReader) error {
 	out, err := u.store.client.UploadPart(ctx, &s3.UploadPartInput{
-		Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.UploadID, PartNumber: &number, Body: content, ContentLength: aws.Int64(content.Size()),
+		Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.UploadID, PartNumber: &number,
+		Body: content, ContentLength: aws.Int64(content.Size()), ContentMD5: contentMD5(content),
 	})
 	if err != nil {
 		return mapUploadError(err)

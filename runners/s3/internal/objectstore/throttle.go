@@ -32,8 +32,8 @@ const (
 func newRetryer() aws.Retryer {
 	return retry.NewStandard(func(o *retry.StandardOptions) {
 		o.RateLimiter = ratelimit.None // its quota fails requests without a retry
-		// The next attempt uses new credentials, or no longer collides with another conditional request.
-		transientCodes := retry.RetryableErrorCode{Codes: map[string]struct{}{"ExpiredToken": {}, "ConditionalRequestConflict": {}}}
+		// The next attempt uses new credentials, no longer collides with another conditional request, or arrives intact.
+		transientCodes := retry.RetryableErrorCode{Codes: map[string]struct{}{"ExpiredToken": {}, "ConditionalRequestConflict": {}, "BadDigest": {}}}
 		// The first rule that has an opinion decides.
 		rules := []retry.IsErrorRetryable{retry.IsErrorRetryableFunc(overrideRetry)}
 		rules = append(rules, o.Retryables...)

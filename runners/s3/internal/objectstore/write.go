@@ -3,6 +3,7 @@ package objectstore
 import (
 	"context"
 	"crypto/md5" //nolint:gosec // S3 ETags are MD5 sums
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -116,7 +117,8 @@ func (s *Store) putParts(relPath string, content io.ReaderAt, kept int64, ends [
 
 func (s *Store) putObject(ctx context.Context, relPath string, content *io.SectionReader, metadata map[string]string, cond condition) (Version, error) {
 	out, err := s.client.PutObject(ctx, &s3.PutObjectInput{
-		Bucket: &s.Bucket, Key: s.key(relPath), Metadata: metadata, Body: content, ContentLength: aws.Int64(content.Size()), IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
+		Bucket: &s.Bucket, Key: s.key(relPath), Metadata: metadata, IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
+		Body: content, ContentLength: aws.Int64(content.Size()), ContentMD5: contentMD5(content),
 	})
 	if err != nil {
 		return Version{}, err
@@ -157,21 +159,29 @@ func (u *Upload) uploadAll(ends []int64, replaced Version, send func(ctx context
 	return uploaded, err
 }
 
+// md5Of returns the MD5 sum of a range of content.
+func md5Of(content io.ReaderAt, off, end int64) []byte {
+	sum := md5.New()                                                //nolint:gosec // S3 ETags are MD5 sums
+	_, _ = io.Copy(sum, io.NewSectionReader(content, off, end-off)) // the upload reports a read error
+	return sum.Sum(nil)
+}
+
+// contentMD5 returns the header with which the server refuses a body that has changed in transit. Over TLS the SDK does
+// not sign the body, and many servers reject its own checksums.
+func contentMD5(content *io.SectionReader) *string {
+	return aws.String(base64.StdEncoding.EncodeToString(md5Of(content, 0, content.Size())))
+}
+
 // computeETag predicts the ETag of content that is uploaded with a part size, which may be noParts. Servers that
 // compute ETags differently generate a unique one for each upload.
 func computeETag(content io.ReaderAt, size, partSize int64) string {
-	md5Of := func(off, end int64) []byte {
-		sum := md5.New()                                                //nolint:gosec // S3 ETags are MD5 sums
-		_, _ = io.Copy(sum, io.NewSectionReader(content, off, end-off)) // the upload reports a read error
-		return sum.Sum(nil)
-	}
 	if partSize == noParts {
-		return fmt.Sprintf("\"%x\"", md5Of(0, size))
+		return fmt.Sprintf("\"%x\"", md5Of(content, 0, size))
 	}
 	var sums []byte
 	var off int64
 	for _, end := range partEnds(0, size, partSize) {
-		sums = append(sums, md5Of(off, end)...)
+		sums = append(sums, md5Of(content, off, end)...)
 		off = end
 	}
 	return multipartETag(sums)
