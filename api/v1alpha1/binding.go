@@ -145,7 +145,8 @@ type MountBindingSpec struct {
 // +kubebuilder:validation:XValidation:rule=`!has(self.uid) || has(self.name)`,message="uid requires name",fieldPath=".uid"
 // +kubebuilder:validation:MinProperties=1
 type PodSelector struct {
-	// name selects the Pod with this name, even if it is created later.
+	// name selects the Pod with this name, even if it is created later or again. Once that is the Pod of a
+	// SandboxClaim, only the Pods of that claim are selected.
 	//
 	// +optional
 	Name ObjectName `json:"name,omitempty"`
@@ -163,7 +164,7 @@ type PodSelector struct {
 	// +optional
 	Selector *metav1.LabelSelector `json:"selector,omitempty"`
 	// sandboxClaim selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
-	// after a suspend and resume.
+	// after a suspend and resume. If the claim is deleted, a later claim of the same name is not selected.
 	//
 	// +optional
 	SandboxClaim ObjectName `json:"sandboxClaim,omitempty"`
@@ -314,6 +315,26 @@ type MountBindingStatus struct {
 	// +listMapKey=name
 	// +optional
 	Pods []PodStatus `json:"pods,omitempty"`
+	// claim is the SandboxClaim that the binding belongs to: the claim that owns it, or else the first claim that
+	// spec.pods has selected by its name or by the name of its Pod. A later claim of that name gets no mounts.
+	//
+	// +optional
+	Claim BoundClaim `json:"claim,omitzero"`
+}
+
+// BoundClaim identifies the only SandboxClaim whose Pods a MountBinding selects.
+type BoundClaim struct {
+	// name is the spec.pods.sandboxClaim or spec.pods.name that has selected the claim.
+	//
+	// +required
+	Name ObjectName `json:"name,omitempty"`
+	// uid is the UID of the claim.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +required
+	UID types.UID `json:"uid,omitempty"`
 }
 
 // MountState is the progress of a mount.

@@ -1023,8 +1023,9 @@ spec:
                 minProperties: 1
                 properties:
                   name:
-                    description: name selects the Pod with this name, even if it is
-                      created later.
+                    description: |-
+                      name selects the Pod with this name, even if it is created later or again. Once that is the Pod of a
+                      SandboxClaim, only the Pods of that claim are selected.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -1035,7 +1036,7 @@ spec:
                   sandboxClaim:
                     description: |-
                       sandboxClaim selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
-                      after a suspend and resume.
+                      after a suspend and resume. If the claim is deleted, a later claim of the same name is not selected.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -1160,6 +1161,30 @@ spec:
               condition equals metadata.generation.
             minProperties: 1
             properties:
+              claim:
+                description: |-
+                  claim is the SandboxClaim that the binding belongs to: the claim that owns it, or else the first claim that
+                  spec.pods has selected by its name or by the name of its Pod. A later claim of that name gets no mounts.
+                properties:
+                  name:
+                    description: name is the spec.pods.sandboxClaim or spec.pods.name
+                      that has selected the claim.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  uid:
+                    description: uid is the UID of the claim.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                - uid
+                type: object
               conditions:
                 description: |-
                   conditions contains Ready, and may contain Saved and ChangesLost. Ready is true when every mount is mounted in

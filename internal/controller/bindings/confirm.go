@@ -55,26 +55,6 @@ func hasEntry(mounts []grant.Mount, id entryID) bool {
 	return slices.ContainsFunc(mounts, func(m grant.Mount) bool { return idOf(m) == id })
 }
 
-// confirmClaim reports whether a Pod may get its new mounts as far as its SandboxClaim is concerned. A MountBinding that
-// no claim owns applies to whichever claim has the name, so it may be meant for a later claim that the watch has not
-// reported yet. For such a binding, the API server must confirm that the Pod's claim still exists.
-func (r *grantReconciler) confirmClaim(ctx context.Context, pod *corev1.Pod, desired []desiredMount) (bool, error) {
-	current := r.managedMounts(pod)
-	inDoubt := func(m desiredMount) bool { return namesAnyClaim(m.spec.object) && !containsMount(current, m.Mount) }
-	if !slices.ContainsFunc(desired, inDoubt) {
-		return true, nil
-	}
-	claim, _ := r.claimOf(pod)
-	if claim.name == "" {
-		return false, nil
-	}
-	deleted, err := r.claimDeleted(ctx, pod.Namespace, claim)
-	if err != nil {
-		return false, err
-	}
-	return !deleted, nil
-}
-
 // confirmNewMounts reports whether a Pod's new mounts may be granted as the cache describes them. It asks the API server
 // only if there is a reason to doubt the cache:
 //

@@ -10,9 +10,10 @@
 //   - secretCopyReconciler keeps Pod-owned copies of the mountable Secrets that mounts name.
 //   - templateReconciler creates, grows and corrects the Workspaces that mounts describe.
 //   - claimReconciler looks up the SandboxClaim of a Pod.
+//   - claimBinder ties a MountBinding to the first SandboxClaim that it selects.
 //   - authorReconciler rechecks the rights of an object's author.
 //
-// The last five are separate so that their slow or failing calls never delay a revocation: the desired
+// The last six are separate so that their slow or failing calls never delay a revocation: the desired
 // state is computed from the informer cache and from memory only (docs/adr/0024).
 //
 // Each grant entry carries the name of its object, so the entries of a deleted object can still be found
@@ -25,7 +26,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
 	"slices"
 	"time"
 
@@ -46,6 +46,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 	"sigs.k8s.io/controller-runtime/pkg/source"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
@@ -163,6 +164,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	}
 	return errors.Join(
 		(&claimReconciler{shared: s}).SetupWithManager(mgr),
+		(&claimBinder{shared: s}).SetupWithManager(mgr),
 		(&authorReconciler{shared: s}).SetupWithManager(mgr),
 		(&policyStatusReconciler{shared: s}).SetupWithManager(mgr),
 		(&bridgeSecretReconciler{shared: s}).SetupWithManager(mgr),
@@ -265,8 +267,8 @@ func (s *shared) notifyAll(ctx context.Context, pods []corev1.Pod) {
 // ignoreStatusUpdates filters out the updates of a MountBinding that cannot change any Pod's mounts.
 func ignoreStatusUpdates() predicate.Predicate {
 	return predicate.Funcs{UpdateFunc: func(e event.UpdateEvent) bool {
-		ownersChanged := !reflect.DeepEqual(e.ObjectOld.GetOwnerReferences(), e.ObjectNew.GetOwnerReferences()) // see selectsClaim
-		return specChanged(e.ObjectOld, e.ObjectNew) || ownersChanged
+		before, after := e.ObjectOld.(*v1alpha1.MountBinding), e.ObjectNew.(*v1alpha1.MountBinding)
+		return specChanged(before, after) || boundClaim(before) != boundClaim(after)
 	}}
 }
 

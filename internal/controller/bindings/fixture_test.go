@@ -215,9 +215,14 @@ func (f *fixture) grantOf(pod *corev1.Pod) grant.Set {
 	return grant.Decode(pod.Annotations[names.Mounts])
 }
 
-// expectGrant reconciles a Pod's grant, checks its targets and returns the RequeueAfter.
+// expectGrant binds all objects to their claims, reconciles a Pod's grant, checks its targets and returns the RequeueAfter.
 func (f *fixture) expectGrant(pod *corev1.Pod, want ...string) time.Duration {
 	f.Helper()
+	var objects v1alpha1.MountBindingList
+	f.must(f.api.List(f.Context(), &objects))
+	for i := range objects.Items {
+		f.reconcile(&claimBinder{f.grants.shared}, &objects.Items[i])
+	}
 	requeue := f.reconcile(f.grants, pod)
 	if got := f.grantOf(pod).Targets(); !slices.Equal(got, want) {
 		f.Fatalf("Pod %s is granted %q, want %q", pod.Name, got, want)

@@ -212,11 +212,10 @@ func (r *grantReconciler) revokeUnlabelled(ctx context.Context, name types.Names
 
 // replaceGrant replaces the managed entries of a Pod's grant, unless the Pod has changed since it was read.
 func (r *grantReconciler) replaceGrant(ctx context.Context, pod *corev1.Pod, desired desiredState, mounts []grant.Mount) (written bool, err error) {
-	confirmed, err := r.confirmClaim(ctx, pod, desired.mounts)
-	if err != nil || !confirmed {
-		return false, err
+	if r.awaitsBinder(pod, desired.mounts) {
+		return false, nil
 	}
-	confirmed, err = r.confirmNewMounts(ctx, pod, desired.mounts)
+	confirmed, err := r.confirmNewMounts(ctx, pod, desired.mounts)
 	if err != nil || !confirmed {
 		return false, err
 	}

@@ -151,6 +151,38 @@ func TestThePodOfADeletedClaimGetsNothingMeantForTheNextClaim(t *testing.T) {
 	f.expectGrant(pod)
 }
 
+func TestABindingRecordsItsClaimBeforeItMountsAndServesNoOther(t *testing.T) {
+	for name, pods := range map[string]v1alpha1.PodSelector{"claim": {SandboxClaim: "desk"}, "Pod": {Name: "desk"}} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			pod, claim := f.createClaimedPod("desk")
+			o := f.createObject("ada", pods, home("ada"))
+			f.reconcile(f.claims, pod)
+			if f.reconcile(f.grants, pod); len(f.grantOf(pod).Mounts) > 0 {
+				t.Error("it has mounted before its status has the claim")
+			}
+			f.expectGrant(pod, "ada")
+
+			sandbox := claim.DeepCopy()
+			sandbox.SetAPIVersion(agentsandbox.Sandboxes().APIVersion)
+			sandbox.SetKind(agentsandbox.Sandboxes().Kind)
+			for _, deleted := range []client.Object{claim, sandbox, pod} {
+				f.delete(deleted)
+			}
+			f.reconcile(f.statuses, o)
+			f.restart(interceptor.Funcs{})
+			next, _ := f.createClaimedPod("desk")
+			f.reconcile(f.claims, next)
+			f.expectGrant(next)
+
+			other, _ := f.createClaimedPod("other")
+			f.reconcile(f.claims, other)
+			f.update(o, func() { o.Spec.Pods = v1alpha1.PodSelector{SandboxClaim: "other"} })
+			f.expectGrant(other, "ada")
+		})
+	}
+}
+
 func TestOnlyAClaimThatOwnsThePodAndLabelsItGetsItsMounts(t *testing.T) {
 	f := newFixture(t)
 	pod, claim := f.createClaimedPod("ada")

@@ -151,15 +151,25 @@ func (s *shared) claimOf(pod *corev1.Pod) (claim claimRef, known bool) {
 
 // claimDeleted asks the API server whether a claim was deleted or is being deleted.
 func (s *shared) claimDeleted(ctx context.Context, namespace string, claim claimRef) (bool, error) {
+	named, err := s.getLive(ctx, claimType(), client.ObjectKey{Namespace: namespace, Name: claim.name})
+	return err == nil && claim.isDeleted(named), err
+}
+
+func claimType() metav1.TypeMeta {
+	return metav1.TypeMeta{APIVersion: agentsandbox.Claims().APIVersion, Kind: agentsandbox.ClaimKind}
+}
+
+// getLive reads an object's metadata from the API server. The result is empty if the object was deleted or is being
+// deleted, and after an error.
+func (s *shared) getLive(ctx context.Context, kind metav1.TypeMeta, key client.ObjectKey) (metav1.Object, error) {
 	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
-	o := &metav1.PartialObjectMetadata{TypeMeta: metav1.TypeMeta{APIVersion: agentsandbox.Claims().APIVersion, Kind: agentsandbox.ClaimKind}}
-	err := s.apiReader.Get(ctx, client.ObjectKey{Namespace: namespace, Name: claim.name}, o)
-	if apierrors.IsNotFound(err) || meta.IsNoMatchError(err) {
-		return true, nil
+	o := &metav1.PartialObjectMetadata{TypeMeta: kind}
+	switch err := s.apiReader.Get(ctx, key, o); {
+	case apierrors.IsNotFound(err), meta.IsNoMatchError(err), o.DeletionTimestamp != nil:
+		return &metav1.ObjectMeta{}, nil
+	case err != nil:
+		return &metav1.ObjectMeta{}, fmt.Errorf("getting the %s %s: %w", kind.Kind, key.Name, err)
 	}
-	if err != nil {
-		return false, fmt.Errorf("getting the SandboxClaim %s: %w", claim.name, err)
-	}
-	return claim.isDeleted(o), nil
+	return o, nil
 }

@@ -11,7 +11,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
@@ -160,13 +159,13 @@ func (s *shared) selects(o *v1alpha1.MountBinding, pod *corev1.Pod) bool {
 		return false
 	}
 	if o.Spec.Pods.SandboxClaim == "" {
-		return o.Spec.Pods.Matches(pod)
+		return o.Spec.Pods.Matches(pod) && admitsClaim(o, claimLabelOf(pod))
 	}
 	claim, known := s.claimOf(pod)
 	if !known {
-		claim = claimRef{name: o.Spec.Pods.SandboxClaim, uid: types.UID(pod.Labels[agentsandbox.ClaimUIDLabel])}
+		claim = claimRef{name: o.Spec.Pods.SandboxClaim, uid: claimLabelOf(pod)}
 	}
-	if !selectsClaim(o, claim) {
+	if claim.name != o.Spec.Pods.SandboxClaim || !admitsClaim(o, claim.uid) {
 		return false
 	}
 	claimOwnsPod := known && !claim.released
@@ -179,19 +178,6 @@ func (s *shared) hasEntryOf(pod *corev1.Pod, request string) bool {
 	return slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool {
 		return m.Request == request || strings.HasPrefix(m.Request, request+"/")
 	})
-}
-
-// selectsClaim reports whether an object names a claim. An object that is owned by a claim never applies
-// to a later claim of the same name, even if it has not been garbage collected yet.
-func selectsClaim(o *v1alpha1.MountBinding, claim claimRef) bool {
-	namesClaim := claim.name != "" && claim.name == o.Spec.Pods.SandboxClaim
-	isOtherClaim := func(owner metav1.OwnerReference) bool { return isClaim(owner) && owner.UID != claim.uid }
-	return namesClaim && !slices.ContainsFunc(o.OwnerReferences, isOtherClaim)
-}
-
-// namesAnyClaim reports whether an object applies to whichever claim has the name, because no claim owns it.
-func namesAnyClaim(o *v1alpha1.MountBinding) bool {
-	return o.Spec.Pods.SandboxClaim != "" && !slices.ContainsFunc(o.OwnerReferences, isClaim)
 }
 
 func isClaim(owner metav1.OwnerReference) bool { return owner.Kind == agentsandbox.ClaimKind }

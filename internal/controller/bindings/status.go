@@ -190,6 +190,7 @@ func (r *statusReconciler) resultOf(o *v1alpha1.MountBinding, pod *corev1.Pod, d
 // computeStatus returns an object's new status.
 func (r *statusReconciler) computeStatus(ctx context.Context, o *v1alpha1.MountBinding, results []podResult) v1alpha1.MountBindingStatus {
 	status := v1alpha1.MountBindingStatus{Conditions: slices.Clone(o.Status.Conditions), TotalPods: int32(len(results)), Mounts: worstMounts(results)}
+	status.Claim = boundClaim(o) // also that of an owner reference, which a deletion with --cascade=orphan removes
 	for i, result := range results {
 		if result.Ready {
 			status.ReadyPods++
@@ -243,7 +244,10 @@ func (r *statusReconciler) readyCondition(ctx context.Context, o *v1alpha1.Mount
 
 // describeNoPods names the cause if an object's only Pod has failed, as after an eviction by kubelet.
 func (r *statusReconciler) describeNoPods(ctx context.Context, o *v1alpha1.MountBinding) string {
-	const noMatch = "no running Pod with the gateway's label matches spec.pods"
+	noMatch := "no running Pod with the gateway's label matches spec.pods"
+	if claim := boundClaim(o); claim.UID != "" {
+		noMatch += fmt.Sprintf(" and belongs to the SandboxClaim with the UID %s. For another claim, delete the MountBinding and create it again", claim.UID)
+	}
 	pods, err := r.podsFor(ctx, o)
 	mayLackAccess := o.Spec.Author != nil // an author can name any Pod
 	if err != nil || len(pods) != 1 || mayLackAccess {

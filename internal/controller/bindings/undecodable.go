@@ -2,6 +2,7 @@ package bindings
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -16,8 +17,8 @@ import (
 )
 
 // reportUndecodable replaces the status of a MountBinding or a MountPolicy that cannot be decoded by a condition that
-// names the problem. placeholder is what package decode has put into the cache instead of the object. These statuses
-// hold nothing that cannot be computed again, so this also repairs an object whose status was the cause.
+// names the problem. placeholder is what package decode has put into the cache instead of the object. Only a binding's
+// claim cannot be computed again, and stays. So this also repairs an object whose status was the cause.
 func (s *shared) reportUndecodable(ctx context.Context, placeholder client.Object, current []metav1.Condition) (ctrl.Result, error) {
 	conditions := slices.Clone(current)
 	meta.SetStatusCondition(&conditions, metav1.Condition{
@@ -26,7 +27,7 @@ func (s *shared) reportUndecodable(ctx context.Context, placeholder client.Objec
 	})
 	// If the status is already this one, the API server stores nothing, and no event follows.
 	err := informers.UpdatePlaceholderStatus(ctx, s.apiReader, s.client, placeholder, func(status map[string]any) {
-		clear(status)
+		maps.DeleteFunc(status, func(field string, _ any) bool { return field != "claim" })
 		status["conditions"] = conditions
 	})
 	if apierrors.IsConflict(err) { // a change to only the status of a policy causes no reconcile

@@ -38,8 +38,7 @@ func claimNameIsReused(c cluster) {
 
 	bob := c.claim("notebook", "bobs-first")
 	bobs := c.mounts("bobs-first", v1alpha1.PodSelector{SandboxClaim: "notebook"}, homeAt("home/users/bob", "bob"))
-	both := map[string]string{"ada": "home/users/ada", "bob": "home/users/bob"}
-	c.waitForGrants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), both)
+	c.waitForGrants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), map[string]string{"bob": "home/users/bob"})
 	c.waitForCondition(bobs, "Mounted", "1 of 1")
 	relabelled := p.DeepCopy()
 	relabelled.Labels = labels.Merge(p.Labels, hasClaim(bob)) // any user who may label the Pod can do this
@@ -56,6 +55,32 @@ func claimNameIsReused(c cluster) {
 		}
 		return nil
 	})
+}
+
+// Without a warm pool, the Pod has the name of its claim. A claim can also be deleted before it gets a Pod.
+func nextClaimGetsNothing(c cluster) {
+	c.Parallel()
+	for name, pods := range map[string]v1alpha1.PodSelector{"by-pod": {Name: "by-pod"}, "by-claim": {SandboxClaim: "by-claim"}} {
+		adas := c.mounts(name+"-ada", pods, homeAt("home/users/ada", "ada"))
+		ada := c.claim(name, name)
+		if pods.Name != "" {
+			sandbox := c.sandbox(name, ada)
+			p := c.pod(name, hasClaim(ada), sandbox)
+			c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
+			c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
+			p = c.pod(name, hasClaim(ada), sandbox) // a resume
+			c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
+			c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
+			c.must(c.Delete(c.Context(), c.read(sandbox)))
+		}
+		c.waitForCondition(adas, "NoPods", "delete the MountBinding and create it again")
+		c.must(c.Delete(c.Context(), c.read(ada)))
+
+		bob := c.claim(name, name)
+		p := c.pod(name, hasClaim(bob), c.sandbox(name, bob))
+		c.mounts(name+"-bob", pods, homeAt("home/users/bob", "bob"))
+		c.waitForGrants(p, map[string]string{"bob": "home/users/bob"})
+	}
 }
 
 // The claim goes first, then its Pod.

@@ -248,6 +248,7 @@ func TestMountBinding(t *testing.T) {
 		"a Pod follows its claim":                          claims,
 		"a sandbox is reassigned to another claim":         sandboxReassigned,
 		"a claim's name is reused by another user":         claimNameIsReused,
+		"the next claim of a name gets nothing":            nextClaimGetsNothing,
 		"a claim is deleted before its Pod":                claimDeletedBeforePod,
 		"an object owned by a claim applies only to it":    ownedByClaim,
 		"a Pod terminates before its agent reports":        podTerminatesEarly,
