@@ -22,6 +22,8 @@ type Checkpoint struct {
 	RewoundTo int64 `json:"rewoundTo,omitempty"`
 	// PromotedFrom is the name of the fork whose promotion created this checkpoint, or "".
 	PromotedFrom string `json:"promotedFrom,omitempty"`
+	// Omitted describes a file that could not be stored, such as a device. [Export.Checkpoints] does not set it.
+	Omitted string `json:"omitted,omitempty"`
 	// Pinned is true if a user has pinned the checkpoint, and Forks is the number of forks that need it. Only
 	// [Export.Checkpoints] sets them.
 	Pinned bool `json:"pinned,omitempty"`

@@ -20,8 +20,10 @@ var (
 )
 
 // Save stores the changes of a mounted workspace, or waits for the final save of an unmounted workspace. The returned
-// checkpoint contains everything that was written before the call. If no file changed and the note is empty or
-// unchanged, Save returns the newest existing checkpoint. A workspace whose image or Git base is not stored needs a
+// checkpoint contains everything that was written before the call, unless its Omitted is set. If no file changed and
+// the note is empty or unchanged, Save returns the newest existing checkpoint.
+//
+// A workspace whose image or Git base is not stored needs a
 // mount before its first checkpoint. Until then, Save drops the note and returns the Number 0, which only [Export]
 // accepts.
 //
@@ -52,9 +54,13 @@ func (c *Workspaces) Save(ctx context.Context, namespace, name, note string, cal
 
 // checkpointOf returns a checkpoint in the status of w.
 func checkpointOf(w *v1alpha1.Workspace, c v1alpha1.Checkpoint) Checkpoint {
+	var omitted string
+	if c.Number == w.Status.Checkpoint.Number { // Status.Omitted describes the newest checkpoint
+		omitted = w.Status.Omitted
+	}
 	return Checkpoint{
 		Namespace: w.Namespace, Workspace: w.Name, Number: c.Number, Digest: c.Digest, SavedAt: c.SavedAt.UTC(),
-		Note: c.Note, AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom,
+		Note: c.Note, AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom, Omitted: omitted,
 	}
 }
 

@@ -180,20 +180,23 @@ func (c *Users) selectObjects(ctx context.Context, namespace, sandboxes string, 
 // Delete permanently deletes a user's sandboxes, MountBindings, Workspaces and MountSnapshots, and purges their files
 // and the user's retained data. The namespace "" means all namespaces. Delete returns once nothing is left, and can be
 // repeated. It does not delete Secrets or home folders. It skips sandboxes if the caller may not list SandboxClaims.
-func (c *Users) Delete(ctx context.Context, namespace string, user User) error {
+//
+// found is false if the user had no objects, as after an earlier deletion, or with a wrong name, policy or namespace.
+func (c *Users) Delete(ctx context.Context, namespace string, user User) (found bool, _ error) {
 	if user.Name == "" {
-		return errNoUserName
+		return false, errNoUserName
 	}
 	var waitErr error // names what the last round has waited for in vain
 	for wasEmpty := false; ; {
 		owned, err := c.deleteAll(ctx, namespace, user)
+		found = found || owned.Len() > 0
 		if err != nil {
-			return errors.Join(err, waitErr)
+			return found, errors.Join(err, waitErr)
 		}
 		isEmpty := owned.Len() == 0
 		switch {
 		case isEmpty && wasEmpty:
-			return nil
+			return found, nil
 		case isEmpty:
 			waitErr = sleep(ctx, settleTime)
 		default:
@@ -201,7 +204,7 @@ func (c *Users) Delete(ctx context.Context, namespace string, user User) error {
 		}
 		isRelistDue := errors.Is(waitErr, context.DeadlineExceeded) && ctx.Err() == nil
 		if waitErr != nil && !isRelistDue {
-			return waitErr
+			return found, waitErr
 		}
 		wasEmpty = isEmpty
 	}

@@ -19,9 +19,6 @@ const workspacesResource = "workspaces"
 // ErrWorkspace means that a reset or a discard was refused because the mount is a workspace.
 var ErrWorkspace = errors.New("is a workspace, whose changes last until the Workspace is deleted")
 
-// ErrTemporary means that [Workspaces.DeleteAndRetain] refused a temporary workspace, whose files cannot be retained.
-var ErrTemporary = errors.New("is temporary, so its files cannot be retained")
-
 // Workspaces manages writable copies that outlive their Pods. It needs the ClusterRole node-mounts-user or
 // node-mounts-service. Its errors wrap [ErrNoController], the context's error or an API error, unless stated otherwise.
 //
@@ -140,45 +137,20 @@ func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v
 	return err
 }
 
-// Delete deletes a workspace and purges its files, as soon as no Pod mounts it. The purge cannot be undone. Delete does
-// not wait. While the workspace has forks, the error is a [*MountError] with [v1alpha1.ReasonCheckpointPinned] that
-// names them.
-func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace) error {
-	current, err := c.Get(ctx, w.Namespace, w.Name)
-	if err != nil {
-		return ignoreNotFound(err)
-	}
-	if current.UID == w.UID {
-		if err := c.checkNoForks(ctx, w.Namespace, w.Name, current.Status.Forks); err != nil {
-			return err
-		}
-	}
-	return c.purge(ctx, w)
-}
-
-// purge deletes a workspace and requests the purge of its files, even if forks exist. The controller then purges the
-// files after the last fork is purged.
-func (c *Workspaces) purge(ctx context.Context, w *v1alpha1.Workspace) error {
-	return storedObject{w, c.api, workspacesResource}.deleteAndPurge(ctx)
-}
-
-// DeleteAndRetain deletes a workspace, but its files are retained for some days, as after kubectl delete. See [Retained].
-// Its forks are not affected. For a fork or another temporary workspace, the error wraps [ErrTemporary].
-func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace) error {
-	if w.Spec.IsTemporary() {
-		return fmt.Errorf("the workspace %s %w", w.Name, ErrTemporary)
-	}
-	return storedObject{w, c.api, workspacesResource}.deleteAndRetain(ctx)
-}
-
 // WorkspaceProblem returns nil for a healthy workspace. Otherwise the error joins one [*MountError] for each problem:
-// saves that fail or are overdue, a loss that Spec.AcceptLoss does not list yet ([v1alpha1.ReasonChangesLost]), and
-// stored data that cannot be read ([v1alpha1.ReasonDamaged]).
+// saves that fail or are overdue, a loss that Spec.AcceptLoss does not list yet ([v1alpha1.ReasonChangesLost]), stored
+// data that cannot be read ([v1alpha1.ReasonDamaged]), and files that the last save could not store
+// ([v1alpha1.ReasonFilesOmitted]).
 func WorkspaceProblem(w *v1alpha1.Workspace) error {
+	var omitted error
+	if w.Status.Omitted != "" {
+		omitted = &MountError{Reason: v1alpha1.ReasonFilesOmitted, Message: "workspace " + w.Name + ": " + w.Status.Omitted}
+	}
 	return errors.Join(
 		problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse),
 		problem(w, v1alpha1.ConditionChangesLost, metav1.ConditionTrue),
 		problem(w, v1alpha1.ConditionDamaged, metav1.ConditionTrue),
+		omitted,
 	)
 }
 

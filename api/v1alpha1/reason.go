@@ -72,6 +72,7 @@ const (
 	ReasonSuperseded        = "Superseded"
 	ReasonChangesLost       = "ChangesLost"
 	ReasonDamaged           = "Damaged"
+	ReasonFilesOmitted      = "FilesOmitted"
 
 	ReasonCompleted          = "Completed"
 	ReasonCheckpointNotFound = "CheckpointNotFound"
@@ -156,6 +157,7 @@ func failureReasons() []ReasonInfo {
 		{ReasonBaseNotStored, MountFailed, nil, "The workspace's changes are stored, but not its Git base, so a resume needs the Git server.", "Mount the workspace once more while the Git server has its commit."},
 		coded(ReasonSuperseded, grant.CodeSuperseded),
 		{ReasonChangesLost, MountFailed, nil, "The workspace has continued from an earlier save, after a takeover or the restore of a backup.", "Take a snapshot of the changes once status.recovered lists them. To clear the condition, add the value in its message to spec.acceptLoss."},
+		{ReasonFilesOmitted, MountFailed, nil, "The last save has stored the workspace without its devices, or without paths over 4095 bytes. The message names one of them.", "Delete or move those files, or create them again after the next mount, rewind or fork."},
 		{ReasonDamaged, MountFailed, nil, "Some stored data of the workspace or snapshot cannot be read. The message names the files.", "Restore the damaged packs from a backup of the store, or continue with the intact files as the message says."},
 		coded(ReasonMountFailed, grant.CodeMountFailed),
 		coded(ReasonMountDead, grant.CodeMountDead),

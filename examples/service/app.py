@@ -102,7 +102,7 @@ async def conversations(user: User) -> list[Json]:
 async def delete(user: User, name: Name) -> None:
     conversation = await store.workspace(name, user=user)
     for workspace in (*conversation.forks, name):
-        await store.delete_workspace(workspace, user=user)
+        await store.delete_workspace(workspace, force=True, user=user)  # even in the middle of a turn
 
 
 @app.post("/conversations/{name}/turns")

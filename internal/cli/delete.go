@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
@@ -19,7 +21,7 @@ const defaultDeleteWait = 10 * time.Minute
 // deleteOptions holds the flags of the delete command.
 type deleteOptions struct {
 	operationFlags
-	retain bool
+	retain, force bool
 }
 
 func newDelete() *cobra.Command {
@@ -31,8 +33,8 @@ func newDelete() *cobra.Command {
 With --retain, the files are retained for some days instead, as after kubectl delete. That is
 refused for a temporary workspace, and a purge is refused while the workspace has forks.
 
-A workspace that a Pod has is deleted once it is unmounted. A sandbox whose workdir it is
-ends. Copies of a snapshot stay mounted.`,
+A mounted workspace needs --force. A sandbox whose workdir it is then ends. For any other Pod,
+the deletion waits for the unmount. Copies of a snapshot stay mounted.`,
 		Example: `  node-mounts delete workspace ada
   node-mounts delete snapshot deps-installed --retain`,
 		Args:      cmdline.ArgsBetween(2, 2, "workspace or snapshot, and a NAME"),
@@ -40,6 +42,7 @@ ends. Copies of a snapshot stay mounted.`,
 		RunE:      o.run,
 	}
 	cmd.Flags().BoolVar(&o.retain, "retain", false, "retain the files, so that a recreated object adopts them")
+	cmd.Flags().BoolVar(&o.force, "force", false, "delete a workspace even if it is mounted, and end its sandbox")
 	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the object is gone; --wait=false returns at once")
 	o.addTimeoutFlag(cmd, defaultDeleteWait)
 	o.addUserFlags(cmd)
@@ -75,7 +78,15 @@ func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name
 	if o.retain {
 		remove = workspaces.DeleteAndRetain
 	}
-	if err := remove(ctx, w); err != nil {
+	var options []client.DeleteOption
+	if o.force {
+		options = append(options, client.Force)
+	}
+	err = remove(ctx, w, options...)
+	if refusal, ok := errors.AsType[*client.MountError](err); ok && refusal.Reason == v1alpha1.ReasonWorkspaceInUse {
+		return cmdline.WithHint(err, "end its sandbox or unmount it first, or pass --force")
+	}
+	if err != nil {
 		return err
 	}
 	if err := workspaces.EndSandbox(ctx, w); err != nil {

@@ -109,6 +109,9 @@ func (o *deleteUserOptions) run(ctx context.Context, op *operation) error {
 		if err := o.delete(ctx, op, users, secrets); err != nil {
 			return err
 		}
+		if len(result.Objects) == 0 {
+			warn(op.errOut, cmdline.WithHint(errors.New("nothing was deleted"), "check the name, --author, --policy and the namespace"))
+		}
 	}
 	if op.format.IsStructured() {
 		return printer.WriteDocument(op.out, op.format, result)
@@ -165,8 +168,8 @@ func (o *deleteUserOptions) delete(ctx context.Context, op *operation, users *cl
 	users.Progress = func(w *v1alpha1.Workspace) {
 		fmt.Fprintf(op.errOut, "waiting for the Pod %s to unmount the workspace %s\n", cmdline.Sanitize(w.Status.PodName), w.Name)
 	}
-	errs = append(errs, users.Delete(ctx, op.namespace, o.user))
-	return errors.Join(errs...)
+	_, err := users.Delete(ctx, op.namespace, o.user)
+	return errors.Join(append(errs, err)...)
 }
 
 func listDeleted(owned client.Objects, secrets []metav1.PartialObjectMetadata) []deletedObject {

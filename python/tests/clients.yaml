@@ -77,6 +77,8 @@
   steps:
     - {mount: {commit: first, size: 32Mi}}
     - {mount: {commit: unknown}, fails: WorkspaceConflict, workspace: {base: first, pod: one}, granted: [work]}
+    - {delete: purge, fails: WorkspaceInUse}
+    - {delete: retain, fails: WorkspaceInUse}
     - {mount: {empty: true}, pod: two, fails: WorkspaceConflict, workspace: {base: first}, granted: []}
     - {mount: {commit: first}, granted: [work]}
 

@@ -153,7 +153,7 @@ def workspace_is_in_use(w: World) -> None:
 def deletion_waits(w: World) -> None:
     w.mount(w.workspace())
     until(lambda: w.cluster.call("GET", w.cluster.path("workspaces", adas(w.name)))["metadata"].get("finalizers"))
-    w.client.delete_workspace(w.name, timeout=0, user="ada")
+    w.client.delete_workspace(w.name, force=True, timeout=0, user="ada")
 
 
 def workspace_is_being_deleted(w: World) -> None:

@@ -137,7 +137,7 @@ def test_a_deletion_needs_neither_agent_sandbox_nor_a_right_to_its_claims(
     monkeypatch.setattr("node_mounts._users.CLAIMS", replace(CLAIMS, group="absent.example.org"))
     delete_as("ada")
     delete_as("admin")
-    assert [warning for warning in recwarn if warning.category is UserWarning] == []
+    assert [warning for warning in recwarn if "keep running" in str(warning.message)] == []
 
 
 def test_the_cli_ends_the_sandbox_of_a_workspace_that_it_deletes(served: Cluster, mounts: Client, pod: str) -> None:

@@ -62,8 +62,7 @@ def test_a_reuse_needs_no_git_server_and_only_grows(
     either.unmount(agent.pod, "work")
     assert (status := either.workspace(work.name, user="ada")).saved_at
     assert not status.pod
-    either.delete_workspace(work.name, user="ada")
-    either.delete_workspace(work.name, user="ada")
+    assert either.delete_workspace(work.name, user="ada")
 
 
 def test_concurrent_calls_create_one_workspace(
@@ -132,7 +131,8 @@ def test_a_resume_that_has_lost_changes_warns_until_that_is_accepted(
         until(lambda: not either.workspace(work.name, user="ada").changes_lost)
         until(lambda: all(len(o["status"]["conditions"]) == 1 for o in served.objects()))
         either.mount(other.pod, work, user="ada")
-        either.discard_recovered(work.name, writer, user="ada")
+        with pytest.warns(UserWarning, match="store later will be deleted"):
+            either.discard_recovered(work.name, writer, user="ada")
         either.accept_damage(work.name, "damaged-3", user="ada")
         (spec,) = (o["spec"] for o in served.objects("workspaces") if o["metadata"]["name"] == adas(work.name))
         assert (spec["acceptLoss"], spec["discard"], spec["acceptDamage"]) == ([writer], [writer], "damaged-3")

@@ -176,10 +176,6 @@ class Api:
             if not options["_continue"]:
                 return items
 
-    async def first_page(self, resource: Resource, namespace: str) -> Sequence[Json]:
-        page = await self._custom("list", resource, namespace, limit=PAGE_SIZE)
-        return tuple(page["items"])
-
     async def select(self, resource: Resource, namespace: str, fields: dict[str, str]) -> Sequence[Json]:
         """Returns the objects whose fields have these values, with one request.
 

@@ -123,6 +123,16 @@ class Binding:
         is_mounted = status.get("state") == "Mounted" or "copyID" in status  # a copy that may not change has failed
         return is_mounted or status.get("reason") in FAILED_IN_PLACE
 
+    def mounts_workspace(self, name: str) -> bool:
+        """Reports whether a Pod has the workspace, and is to keep it. client/deletion.go must agree."""
+        for target, requested in self.workspaces(self.entries).items():
+            state = self.statuses.get(target, {}).get("state")
+            # During a rewind, or after a failed change, only the writer shows the mount.
+            is_open = state in ("Pending", "Failed") and "writer" in self.workspace_status(target, name)
+            if requested == name and (state == "Mounted" or is_open):
+                return True
+        return False
+
     def has_failed(self, target: str) -> bool:
         return self.status(target)["state"] == "Failed" and not self.is_in_place(target)
 

@@ -1,4 +1,5 @@
 import re
+import warnings
 from collections.abc import Sequence
 from typing import Any
 
@@ -102,8 +103,8 @@ class ApiError(NodeMountsError):
 class WorkspaceWarning(UserWarning):
     """Warns that a call succeeded, but the workspace needs attention.
 
-    `reason` identifies the problem: changes or checkpoints were lost, saves are failing, or a diff includes changes
-    that were pulled from upstream.
+    `reason` identifies the problem: changes or checkpoints were lost, saves are failing, a save has omitted files, or a
+    diff includes changes that were pulled from upstream.
     """
 
     def __init__(self, problem: NodeMountsError) -> None:
@@ -200,6 +201,11 @@ def invalid_argument(
     error = InvalidArgumentError("Invalid", message, remedy, target)
     error.argument = argument
     return error
+
+
+def warn_nothing_deleted(message: str, remedy: str) -> None:
+    """Follows a deletion that has found nothing. That is no error, because a retry finds nothing too."""
+    warnings.warn(f"nothing was deleted: {plain_text(message)}\nhint: {remedy}", stacklevel=1)
 
 
 def check_types(argument: str, values: Sequence[object], types: type | tuple[type, ...], remedy: str) -> None:

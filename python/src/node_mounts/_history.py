@@ -321,6 +321,8 @@ def _pin_status(o: Json, pin: Json) -> Json:
 
 def _checkpoint(o: Json, fields: Json) -> Checkpoint:
     fields = fields | {"pinned": fields["number"] in pinned_numbers(o)}
+    if fields["number"] == o["status"].get("checkpoint", {}).get("number"):  # status.omitted describes the newest
+        fields["omitted"] = o["status"].get("omitted")
     return parse_checkpoint(fields, o["metadata"]["name"], o["metadata"]["namespace"], Names.of(o["spec"]))
 
 

@@ -34,6 +34,7 @@ from ._errors import (
     mount_error,
     plain_text,
     timeout_error,
+    warn_nothing_deleted,
 )
 from ._export import Export
 from ._history import History
@@ -432,6 +433,8 @@ class Operations:
             for binding in await self._bindings(scope):
                 with unless_not_found():
                     await self._watch(binding, lambda b: gone.isdisjoint(c["id"] for c in b.unmounted_copies))
+        else:
+            warn_nothing_deleted(f"the user has no such copy in {scope.destination.name}", "Check copies() and user=.")
         return copies
 
     async def reset(self, of: Destination, target: str, user: str | None) -> None:

@@ -1,14 +1,13 @@
 """Deleting workspaces and snapshots, and the data that outlives them."""
 
 import math
-import warnings
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
 
 from ._api import RETAINED, WORKSPACES, Api, Resource, unless_not_found
-from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
-from ._object_names import Names, ObjectName
+from ._errors import ApiError, invalid_argument, mount_error, timeout_error, warn_nothing_deleted
+from ._object_names import Names
 from ._types import Json, RetainedData
 from ._writes import Races
 
@@ -104,7 +103,7 @@ class Retained:
         visible = [o for o in objects if not is_of_other_service(o["data"]["owner"], self._policy)]
         return [_describe(o) for o in visible if user is None or Names.of(o["data"]["owner"]).user == user]
 
-    async def purge(self, data: RetainedData) -> None:
+    async def purge(self, data: RetainedData) -> bool:
         if not isinstance(data, RetainedData):
             remedy = "Pass one of the results of retained()."
             raise invalid_argument("data", f"{type(data).__name__} is no RetainedData", remedy=remedy)
@@ -114,9 +113,10 @@ class Retained:
                 await request_purge(self._api, o)
                 if await until_deleted(self._api, RETAINED, o):
                     raise timeout_error("InProgress", f"the data of {data.name} is not purged yet")
-                return
-        remedy = "It has been adopted or purged. Call retained() again."
-        raise api_error("NotFound", f"the data of {data.name} is not retained any more", remedy)
+                return True
+        remedy = "It has been purged, or a workspace or a snapshot has adopted it."
+        warn_nothing_deleted(f"the data of {data.name} is not retained any more", remedy)
+        return False
 
 
 def is_of_other_service(owner: Json, policy: str) -> bool:
@@ -130,19 +130,14 @@ def check_owner(o: Json, names: Names, kind: str) -> None:
         raise mount_error("PolicyDenied", f"the {kind} {o['metadata']['name']!r} belongs to another user")
 
 
-async def warn_if_user_omitted(api: Api, resource: Resource, namespace: str, name: str, names: Names) -> None:
-    """Follows a deletion that has found nothing. It does not fail, because any user can take that name.
-
-    A namespace can be huge, so this reads one page. That is enough to reveal the mistake during development.
-    """
-    if names.user is not None or isinstance(name, ObjectName):
-        return
-    with suppress(ApiError):  # a deletion needs no right to list
-        for o in await api.first_page(resource, namespace):
-            owner = Names.of(o["spec"])
-            if owner.policy == names.policy and owner.user and owner.to_object(name) == o["metadata"]["name"]:
-                warnings.warn(f"nothing was deleted: to delete a user's {name!r}, pass user=", stacklevel=1)
-                return
+def warn_of_missing(kind: str, name: str, namespace: str, names: Names) -> None:
+    """Follows the deletion of a workspace or a snapshot that does not exist."""
+    if names.user is None:
+        whose, remedy = "without a user", f"To delete a user's {kind}, pass user=."
+    else:
+        whose, remedy = f"of the user {names.user!r} under the policy {names.policy}", "Check the name and user=."
+    remedy += " If its files are retained, call purge()."
+    warn_nothing_deleted(f"the namespace {namespace} has no {kind} {name!r} {whose}", remedy)
 
 
 def _describe(o: Json) -> RetainedData:

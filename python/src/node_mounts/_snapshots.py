@@ -10,7 +10,7 @@ from ._checkpoints import select_checkpoint
 from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, plain_text, timeout_error
 from ._history import History
 from ._object_names import Names, ObjectName, qualified
-from ._retained import Deletion, check_owner, until_deleted, warn_if_user_omitted
+from ._retained import Deletion, check_owner, until_deleted, warn_of_missing
 from ._scope import find_access, is_same_user, split_name
 from ._types import Checkpoint, Json, Snapshot
 from ._writes import Races, is_pending, naming_arguments, raise_unless_ready, suffixed_name
@@ -99,7 +99,7 @@ class Snapshots:
             raise
         return Snapshot(name, o["metadata"]["namespace"], o["status"].get("totalBytes", 0), object_name)
 
-    async def delete(self, snapshot: Snapshot | str, user: str | None, *, retain: bool) -> None:
+    async def delete(self, snapshot: Snapshot | str, user: str | None, *, retain: bool) -> bool:
         names = Names(self._policy, user)
         name, namespace = _snapshot_name(snapshot, self._namespace)
         if o := await self._find(names.to_object(name), namespace):
@@ -107,8 +107,9 @@ class Snapshots:
             deletion = Deletion(self._api, SNAPSHOTS, o)
             await (deletion.retaining() if retain else deletion.purging())
             await self._until_deleted(o)
-        else:
-            await warn_if_user_omitted(self._api, SNAPSHOTS, namespace, name, names)
+            return True
+        warn_of_missing("snapshot", name, namespace, names)
+        return False
 
     async def _until_deleted(self, o: Json) -> None:
         if await until_deleted(self._api, SNAPSHOTS, o):

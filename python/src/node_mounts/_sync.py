@@ -60,7 +60,7 @@ class Client:
 
     Calls raise `InvalidArgumentError` for an invalid argument, `MountError` if the operation fails, `ApiError` if a
     Kubernetes request fails, and `WaitTimeoutError` after `timeout`. A call that fails or is interrupted undoes
-    nothing, and is safe to repeat.
+    nothing, and is safe to repeat. A deletion returns whether it has found anything, and warns if it has not.
     """
 
     def __init__(
@@ -164,13 +164,13 @@ class Client:
 
     def delete_snapshot(
         self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
-    ) -> None:
+    ) -> bool:
         """Deletes a snapshot, if it exists, and permanently purges its content unless `retain` is true.
 
         With `retain=True`, the content is kept for the retention period, as after `kubectl delete`. Copies that started
         from the snapshot are not affected.
         """
-        run_blocking(self._call(timeout).snapshots.delete(snapshot, user, retain=retain))
+        return run_blocking(self._call(timeout).snapshots.delete(snapshot, user, retain=retain))
 
     def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
@@ -197,7 +197,8 @@ class Client:
         A workspace with an image or Git base must be mounted before its first checkpoint. Until then, the result is
         checkpoint 0, without a note, which can only be read.
 
-        Raises `MountError` if the save fails.
+        Raises `MountError` if the save fails. If the save omits a file, such as a device, the call warns, and sets the
+        result's `omitted`.
         """
         return run_blocking(self._call(timeout).history.save(workspace, note, user))
 
@@ -297,33 +298,41 @@ class Client:
         """
         run_blocking(self._call(timeout).workspaces.accept_loss(workspace, losses, user))
 
-    def discard_recovered(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> None:
+    def discard_recovered(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> bool:
         """Deletes changes that were recovered from lost nodes.
 
         Pass IDs from `WorkspaceStatus.recovered`. Changes that these writers store later are deleted too.
         """
-        run_blocking(self._call(timeout).workspaces.discard_recovered(workspace, writers, user))
+        return run_blocking(self._call(timeout).workspaces.discard_recovered(workspace, writers, user))
 
     def delete_workspace(
-        self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
-    ) -> None:
+        self,
+        workspace: str,
+        *,
+        retain: bool = False,
+        force: bool = False,
+        user: str | None = None,
+        timeout: float = 120,
+    ) -> bool:
         """Deletes a workspace, if it exists, and permanently purges its files unless `retain` is true.
 
-        A sandbox that uses the workspace as its working directory is terminated. If any other Pod mounts the workspace,
-        the call waits for the unmount. With `retain=True`, the files are kept for the retention period, as after
-        `kubectl delete`.
+        With `retain=True`, the files are kept for the retention period, as after `kubectl delete`.
 
-        Raises `CheckpointPinnedError` if forks still depend on the files to purge.
+        A mounted workspace needs `force=True`. A sandbox that uses it as its working directory is then terminated. If
+        any other Pod mounts it, the call waits for the unmount.
+
+        Raises `MountError` with the reason WorkspaceInUse if the workspace is mounted, and `CheckpointPinnedError` if
+        forks still depend on the files to purge.
         """
-        run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
+        return run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain, force=force))
 
-    def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
+    def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> bool:
         """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 
         The call waits until the files are purged. It does not delete Secrets, home folders, objects under other
         policies, or Pods that no `SandboxClient` claimed for the user.
         """
-        run_blocking(self._call(timeout).users.delete(user, namespace))
+        return run_blocking(self._call(timeout).users.delete(user, namespace))
 
     def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
@@ -331,9 +340,9 @@ class Client:
         """Lists the retained data of deleted workspaces and snapshots. Pass `user` to list only that user's data."""
         return run_blocking(self._call(timeout).retained.find(namespace, user))
 
-    def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
+    def purge(self, data: RetainedData, *, timeout: float = 120) -> bool:
         """Permanently deletes an item that `retained` returned, and waits until the files are gone."""
-        run_blocking(self._call(timeout).retained.purge(data))
+        return run_blocking(self._call(timeout).retained.purge(data))
 
     def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""

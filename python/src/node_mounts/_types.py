@@ -79,6 +79,8 @@ class Checkpoint:
     """If promoting a fork created this checkpoint, the name of the fork."""
     pinned: bool = field(default=False, compare=False)
     """Whether the checkpoint was pinned by a user at the time of the call."""
+    omitted: str | None = field(default=None, compare=False)
+    """In the result of a save, a description of a file that could not be stored, such as a device."""
 
 
 @dataclass(frozen=True)
@@ -281,6 +283,8 @@ class WorkspaceStatus:
     """The space that older checkpoints may use in the store."""
     dropped_checkpoints: int
     """How many checkpoints were dropped because they did not fit the history's budget."""
+    omitted: str | None = None
+    """A description of a file that the last save could not store, such as a device."""
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from ._api import BINDINGS, CLAIMS, RETAINED, SNAPSHOTS, WORKSPACES, Api, Resource, ready_condition
-from ._errors import ApiError, NodeMountsError, invalid_argument, timeout_error
+from ._errors import ApiError, NodeMountsError, invalid_argument, timeout_error, warn_nothing_deleted
 from ._object_names import Names
 from ._retained import Deletion, request_purge, until_deleted
 from ._types import Json
@@ -61,15 +61,24 @@ class Users:
                 warnings.warn(f"the user's sandboxes, if any, keep running: {error.message}", stacklevel=1)
             return []
 
-    async def delete(self, user: str, namespace: str | None) -> None:
+    async def delete(self, user: str, namespace: str | None) -> bool:
+        if await self._delete_all(user, namespace):
+            return True
+        where = f"under the policy {self._policy} in the namespace {namespace or self._namespace}"
+        warn_nothing_deleted(f"the user {user!r} has nothing {where}", "Check the name, policy= and namespace=.")
+        return False
+
+    async def _delete_all(self, user: str, namespace: str | None) -> bool:
+        """Reports whether the user had any object."""
         _check_name(user)
-        was_empty = False
+        was_empty = has_found = False
         while True:
             owned = [(CLAIMS, claim) for claim in await self._visible_claims(user, namespace)]
             owned += await _find(self._api, namespace or self._namespace, self._policy, user)
             if not owned and was_empty:
-                return
+                return has_found
             was_empty = not owned
+            has_found = has_found or not was_empty
             if was_empty:
                 await self._api.transport.sleep(SETTLE_TIME)
             # All deletions precede the first wait, so that a workspace on a lost node keeps nothing else.

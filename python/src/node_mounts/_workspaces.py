@@ -9,9 +9,17 @@ from datetime import datetime, timedelta
 
 from kubernetes.utils import parse_quantity
 
-from ._api import CLAIMS, RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
-from ._bindings import needs_existing_workspace
-from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, plain_text, timeout_error
+from ._api import BINDINGS, CLAIMS, RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
+from ._bindings import Binding, needs_existing_workspace
+from ._errors import (
+    ApiError,
+    WorkspaceWarning,
+    invalid_argument,
+    mount_error,
+    plain_text,
+    timeout_error,
+    warn_nothing_deleted,
+)
 from ._mounts import Workspace
 from ._object_names import Names, ObjectName
 from ._retained import (
@@ -20,7 +28,7 @@ from ._retained import (
     is_of_other_service,
     refuse_while_forked,
     until_deleted,
-    warn_if_user_omitted,
+    warn_of_missing,
 )
 from ._scope import split_name, who_am_i
 from ._types import Json, Progress, WorkspaceStatus
@@ -157,8 +165,15 @@ class Workspaces:
 
         await self._update(workspace, user, add)
 
-    async def discard_recovered(self, workspace: str, writers: tuple[str, ...], user: str | None) -> None:
-        await self._update(workspace, user, lambda o: {"discard": sorted({*o["spec"].get("discard", ()), *writers})})
+    async def discard_recovered(self, workspace: str, writers: tuple[str, ...], user: str | None) -> bool:
+        o = await self._update(
+            workspace, user, lambda o: {"discard": sorted({*o["spec"].get("discard", ()), *writers})}
+        )
+        if any(changes["writer"] in writers for changes in o["status"].get("recovered", ())):
+            return True
+        remedy = "Pass IDs from workspace().recovered. Changes that these writers store later will be deleted."
+        warn_nothing_deleted(f"the workspace {workspace} has no recovered changes of these writers", remedy)
+        return False
 
     async def _update(self, workspace: str, user: str | None, changes: Callable[[Json], Json]) -> Json:
         """Patches the spec, and repeats that while other writers come first."""
@@ -178,24 +193,43 @@ class Workspaces:
                 changes = changes | {"author": me}  # admission refuses a group that they have left
         return await self._api.update(WORKSPACES, o, {}, changes)
 
-    async def delete(self, workspace: str, user: str | None, *, retain: bool) -> None:
+    async def delete(self, workspace: str, user: str | None, *, retain: bool, force: bool) -> bool:
         name, namespace = split_name(workspace, self._namespace, "workspace")
         if not (o := await self._find(name, namespace, user)):
-            await warn_if_user_omitted(self._api, WORKSPACES, namespace, name, Names(self._policy, user))
-            return
+            warn_of_missing("workspace", name, namespace, Names(self._policy, user))
+            return False
         if retain and is_temporary(o["spec"]):
             remedy = "To keep its files, call promote() or snapshot_workspace() first. Then omit retain=."
             raise invalid_argument("retain", "the files of a temporary workspace are never retained", remedy=remedy)
         if not retain:
             await refuse_while_forked(self._api, namespace, name, o["status"].get("forks", ()))
+        if not force and "deletionTimestamp" not in o["metadata"]:
+            await self._refuse_while_mounted(o)
         deletion = Deletion(self._api, WORKSPACES, o)
         await (deletion.retaining() if retain else deletion.purging())
         await self._end_sandbox_of(o)
         if not (o := await until_deleted(self._api, WORKSPACES, o)):
-            return
+            return True
         if "podName" in o["status"]:
             raise timeout_error("Terminating", f"the Pod {o['status']['podName']} still has {workspace}")
         raise timeout_error("InProgress", f"the files of {workspace} are not purged yet")
+
+    async def _refuse_while_mounted(self, o: Json) -> None:
+        if pod := await self._mounting_pod(o):
+            error = mount_error("WorkspaceInUse", f"the Pod {pod} has mounted the workspace {o['metadata']['name']}")
+            error.remedy = "End its sandbox or unmount it first, or pass force=True."
+            raise error
+
+    async def _mounting_pod(self, o: Json) -> str | None:
+        """Asks the MountBindings, because status.podName is set late, and stays until the final save is stored."""
+        try:
+            bindings = await self._api.list(BINDINGS, o["metadata"]["namespace"], "")
+        except ApiError as error:
+            if error.reason != "Forbidden":
+                raise
+            return str(o["status"].get("podName", ""))
+        mounting = [b for b in bindings if Binding(b).mounts_workspace(o["metadata"]["name"])]
+        return next((pod["name"] for b in mounting for pod in b["status"].get("pods", ())), None)
 
     async def _end_sandbox_of(self, o: Json) -> None:
         """Follows the Workspace's deletion, after which its sandbox cannot wake."""
@@ -231,11 +265,13 @@ def pinned_numbers(o: Json) -> tuple[int, ...]:
 
 
 def warn_of_problems(o: Json, prefix: str = "") -> None:
-    """Warns of failing saves, lost changes and damage in the conditions of a Workspace or a MountBinding."""
+    """Warns of failing saves, lost changes, damage and omitted files in the status of a Workspace or a MountBinding."""
     for kind, status in (("Saved", "False"), ("ChangesLost", "True"), ("Damaged", "True")):
         if condition := find_condition(o, kind, status):
             problem = mount_error(condition["reason"], prefix + condition["message"])
             warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+    if omitted := o.get("status", {}).get("omitted"):
+        warnings.warn(WorkspaceWarning(mount_error("FilesOmitted", prefix + omitted)), stacklevel=1)
 
 
 def _owner_fields(user: str | None, author: str | None) -> dict[str, str]:
@@ -281,4 +317,5 @@ def _status(o: Json) -> WorkspaceStatus:
         pinned=pinned_numbers(o),
         history_budget_bytes=status.get("historyBytes", 0),
         dropped_checkpoints=status.get("droppedCheckpoints", {}).get("count", 0),
+        omitted=status.get("omitted"),
     )

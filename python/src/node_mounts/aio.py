@@ -129,12 +129,12 @@ class AsyncClient:
 
     async def delete_snapshot(
         self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
-    ) -> None:
+    ) -> bool:
         """Deletes a snapshot, if it exists, and permanently purges its content unless `retain` is true.
 
         See `Client.delete_snapshot` for details.
         """
-        await self._call(timeout).snapshots.delete(snapshot, user, retain=retain)
+        return await self._call(timeout).snapshots.delete(snapshot, user, retain=retain)
 
     async def workspaces(
         self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
@@ -242,28 +242,34 @@ class AsyncClient:
 
     async def discard_recovered(
         self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120
-    ) -> None:
+    ) -> bool:
         """Deletes changes that were recovered from lost nodes.
 
         See `Client.discard_recovered` for details.
         """
-        await self._call(timeout).workspaces.discard_recovered(workspace, writers, user)
+        return await self._call(timeout).workspaces.discard_recovered(workspace, writers, user)
 
     async def delete_workspace(
-        self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
-    ) -> None:
+        self,
+        workspace: str,
+        *,
+        retain: bool = False,
+        force: bool = False,
+        user: str | None = None,
+        timeout: float = 120,
+    ) -> bool:
         """Deletes a workspace, if it exists, and permanently purges its files unless `retain` is true.
 
         See `Client.delete_workspace` for details.
         """
-        await self._call(timeout).workspaces.delete(workspace, user, retain=retain)
+        return await self._call(timeout).workspaces.delete(workspace, user, retain=retain, force=force)
 
-    async def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
+    async def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> bool:
         """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 
         See `Client.delete_user` for details.
         """
-        await self._call(timeout).users.delete(user, namespace)
+        return await self._call(timeout).users.delete(user, namespace)
 
     async def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
@@ -271,9 +277,9 @@ class AsyncClient:
         """Lists the retained data of deleted workspaces and snapshots. Pass `user` to list only that user's data."""
         return await self._call(timeout).retained.find(namespace, user)
 
-    async def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
+    async def purge(self, data: RetainedData, *, timeout: float = 120) -> bool:
         """Permanently deletes an item that `retained` returned, and waits until the files are gone."""
-        await self._call(timeout).retained.purge(data)
+        return await self._call(timeout).retained.purge(data)
 
     async def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""

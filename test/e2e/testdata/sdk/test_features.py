@@ -38,7 +38,10 @@ def test_a_sandbox_sleeps_and_wakes_for_any_replica(sandboxes, ada):
     until(second.is_suspended)
     assert output(second, "echo $(cat log) $API_KEY") == f"hello {ada.key}"
     assert first.instance_id() == second.instance_id() != instance
-    Client(policy="coding-agent", namespace=NAMESPACE).delete_workspace("chat-7", user=ada.name)
+    delete = partial(Client(policy="coding-agent", namespace=NAMESPACE).delete_workspace, "chat-7", user=ada.name)
+    with pytest.raises(NodeMountsError, match="WorkspaceInUse"):
+        delete()
+    assert delete(force=True)
     with pytest.raises(NodeMountsError, match="WorkspaceNotFound"):
         first.commands.run("true")
 

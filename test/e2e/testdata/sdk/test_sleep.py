@@ -293,7 +293,7 @@ def test_a_deleted_conversation_never_wakes(ada, mounts):
                 call()
 
     old = replica(ada)
-    mounts.delete_workspace("app", user=ada.name)
+    mounts.delete_workspace("app", force=True, user=ada.name)
     is_refused(old.resume, partial(replica, ada, mounts=[Workspace("app", "app")]))
     assert (claims(), ada.workspaces()) == ([], set())
     new = replica(ada)
