@@ -265,6 +265,19 @@ check-harbor: wheel $(HARBOR)/bin/harbor ## check the types and the requirements
 	$(HARBOR)/bin/pip install -q --dry-run --no-index "$$(echo bin/python/*.whl)[harbor]"
 	cd python && $(HARBOR)/bin/mypy src/node_mounts/harbor.py
 
+# OpenAI's Agents SDK. Only one test of `make soak` runs it with the adapter.
+OPENAI_PACKAGE := openai-agents==0.30.0
+OPENAI_AGENTS  := $(PYTHON_DEPS)-$(subst ==,-,$(OPENAI_PACKAGE))
+e2e: export NODE_MOUNTS_OPENAI_AGENTS = $(OPENAI_AGENTS)
+e2e: $(if $(findstring OpenAI,$(E2E)),check-openai-agents)
+$(OPENAI_AGENTS)/installed: | $(PYTHON_DEPS)/installed
+	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --upgrade --target $(@D) -c python/requirements-test.txt $(OPENAI_PACKAGE)
+	@touch $@
+
+.PHONY: check-openai-agents
+check-openai-agents: $(OPENAI_AGENTS)/installed ## check the types of the adapter for OpenAI's Agents SDK (python3-venv)
+	cd python && PYTHONPATH=$(OPENAI_AGENTS) $(PYTHON_DEPS)/bin/mypy src/node_mounts/openai_agents.py
+
 # Debian's Chromium and its driver, for the page of examples/service. Only one test of `make soak` needs them.
 PLAYWRIGHT_PACKAGE := playwright==1.66.1
 PLAYWRIGHT         := $(CACHE)/$(subst ==,-,$(PLAYWRIGHT_PACKAGE))

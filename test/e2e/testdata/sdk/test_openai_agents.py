@@ -1,0 +1,179 @@
+"""OpenAI's Agents SDK with our adapter. The models are scripts, and no request leaves the cluster."""
+
+import asyncio
+import json
+import os
+import re
+from functools import partial
+from pathlib import Path
+
+import agents
+import pytest
+from agents import RunConfig, Runner, RunState, function_tool
+from agents.sandbox import LocalSnapshotSpec, Manifest, SandboxAgent, SandboxRunConfig
+from agents.sandbox.capabilities import Shell, Skill, Skills
+from agents.sandbox.entries import Dir, File, LocalDir
+from agents.sandbox.errors import WorkspaceArchiveReadError, WorkspaceReadNotFoundError
+from agents.sandbox.manifest import Environment
+from agents.testing import ScriptedModel, assistant_message, function_call
+from lab import CONNECTION, KEYS, OPTIONS, POOL, output
+from node_mounts import InvalidArgumentError
+from node_mounts.openai_agents import NodeMountsSandboxClient
+from node_mounts.sandboxes import AsyncSandboxClient
+from openai.types.responses import ResponseCustomToolCall
+
+agents.set_tracing_disabled(True)
+
+
+@pytest.fixture
+def other(sandboxes, ada):
+    """Another caller's object for the sandbox."""
+    return sandboxes.create_sandbox(POOL, **ada.call, idle_timeout=300)
+
+
+@pytest.fixture
+def replica(ada, other, tmp_path, monkeypatch):
+    """Calls a function with an adapter of its own, as one request to a service would."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # of the SDK's default snapshots
+    monkeypatch.chdir(tmp_path)
+
+    async def request(work):
+        async with AsyncSandboxClient(**OPTIONS, idle_timeout=300) as sandboxes:
+            return await work(NodeMountsSandboxClient(await sandboxes.create_sandbox(POOL, **ada.call)))
+
+    yield lambda work: asyncio.run(request(work))
+    other.terminate()
+
+
+def shell(command, **arguments):
+    return function_call("exec_command", {"cmd": command, **arguments}, call_id=os.urandom(4).hex())
+
+
+def scripted(*calls):
+    return ScriptedModel([[item] for item in (*calls, assistant_message("done"))])
+
+
+def run(agent, client, input="work", **config):
+    return Runner.run(agent, input, run_config=RunConfig(sandbox=SandboxRunConfig(client=client, **config)))
+
+
+def outputs(result):
+    return [item.output.rpartition("Output:\n")[2].strip() for item in result.new_items if hasattr(item, "output")]
+
+
+@function_tool(needs_approval=True)
+def deploy() -> str:
+    return "deployed"
+
+
+@pytest.mark.parametrize("has_own_snapshot", [False, True])
+@pytest.mark.parametrize("sleeps", [False, True])
+def test_a_resumed_run_keeps_what_was_written_meanwhile(replica, other, tmp_path, has_own_snapshot, sleeps):
+    config = {"snapshot": LocalSnapshotSpec(base_path=tmp_path / "snapshots")} if has_own_snapshot else {}
+    model = scripted(shell("echo old >plan"), function_call("deploy", {}, call_id="deploy"), shell("cat plan new"))
+    agent = SandboxAgent(name="coder", model=model, tools=[deploy])
+    stored = json.dumps(replica(partial(run, agent, **config)).to_state().to_json())
+    output(other, "grep old plan && echo newer >plan && echo new >new")
+    if sleeps:
+        other.suspend()
+
+    async def resume(client):
+        state = await RunState.from_json(agent, json.loads(stored))
+        state.approve(state.get_interruptions()[0])
+        return await run(agent, client, state, **config)
+
+    assert outputs(replica(resume))[-1] == "newer\nnew"
+    assert list(tmp_path.rglob("*.tar")) == []
+
+
+def test_entries_fill_only_what_is_missing(replica, other, tmp_path):
+    (tmp_path / "source").mkdir()
+    (tmp_path / "source/tool").write_text("#!/bin/sh\necho tool")
+    (tmp_path / "source/tool").chmod(0o755)
+    first = File(content=b"first\n")
+    entries = {
+        ".": LocalDir(src=Path("source")),
+        "a b": first,
+        "link": first,
+        "copy": LocalDir(src=Path("source")),
+        "docs": Dir(children={"edited": first, "deep": Dir(children={"edited": first})}),
+    }
+
+    def turn(command):
+        agent = SandboxAgent(name="coder", model=scripted(shell(command)), default_manifest=Manifest(entries=entries))
+        return outputs(replica(partial(run, agent)))[0].split()
+
+    files = "tool 'a b' copy/tool docs/edited docs/deep/edited"
+    assert turn("./tool; cat 'a b' docs/deep/edited") == ["tool", "first", "first"]
+    output(other, f"for f in {files}; do echo newer >\"$f\"; done; chmod 700 docs; ln -sf absent link")
+    entries["docs"].children["added"] = first
+    assert turn(f"cat {files} docs/added; stat -c %a docs; ls absent 2>&-") == [*5 * ["newer"], "first", "700"]
+
+
+def test_a_capability_overwrites_nothing_in_a_live_session(replica, other):
+    output(other, "mkdir -p .agents/edited && echo newer >.agents/edited/SKILL.md")
+    skills = Skills(skills=[Skill(name=name, description=name, content="first\n") for name in ("edited", "added")])
+    model = scripted(shell("cat .agents/added/SKILL.md .agents/edited/SKILL.md"))
+
+    async def work(client):
+        async with await client.create() as session:
+            return await run(SandboxAgent(name="coder", model=model, capabilities=[Shell(), skills]), None, session=session)
+
+    assert outputs(replica(work)) == ["first\nnewer"]
+
+
+def test_the_tools_work_and_the_end_of_a_run_ends_no_process(replica, other, ada):
+    instance = other.instance_id()
+    server = output(other, "sleep 1000 >/dev/null 2>&1 & echo $!")
+
+    def patch(body):
+        text = f"*** Begin Patch\n{body}\n*** End Patch\n"
+        return ResponseCustomToolCall(type="custom_tool_call", name="apply_patch", call_id=os.urandom(4).hex(), input=text)
+
+    model = scripted(
+        patch("*** Add File: src/a\n+one"),
+        patch("*** Update File: src/a\n*** Move to: src/b\n@@\n-one\n+two"),
+        shell("sleep 1000", yield_time_ms=500),
+        shell("echo $PWD $API_KEY $MODE * $(cat b)", workdir="src"),
+    )
+    manifest = Manifest(environment=Environment(value={"MODE": "test"}))
+    *_, timed_out, last = outputs(replica(partial(run, SandboxAgent(name="coder", model=model), manifest=manifest)))
+    assert "timed out" in timed_out
+    assert last == f"/home/app/src {ada.key} test b two"
+    assert other.instance_id() == instance
+    output(other, f"kill {server}")
+
+
+def test_what_cannot_work_is_refused(replica, other):
+    output(other, "ln -s ../keys/API_KEY key; mkdir directory")
+
+    async def work(client):
+        secret = File(content=b"secret", ephemeral=True)
+        for cause, options in {
+            "ephemeral": {"default_manifest": Manifest(entries={"new": Dir(children={"token": secret})})},
+            "not the sandbox's workdir": {"default_manifest": Manifest(root="/tmp/unsaved")},
+            "run_as": {"run_as": "bob"},
+        }.items():
+            with pytest.raises(InvalidArgumentError, match=cause):
+                await run(SandboxAgent(name="coder", model=scripted(), **options), client)
+        async with await client.create(manifest=Manifest(root="/home/app/")) as session:
+            with pytest.raises(WorkspaceReadNotFoundError):
+                await session.read(Path("new/token"))
+            for path in ("key", "directory"):
+                with pytest.raises(WorkspaceArchiveReadError):
+                    await session.read(Path(path))
+
+    replica(work)
+    with pytest.raises(InvalidArgumentError, match="no AsyncSandbox"):
+        NodeMountsSandboxClient(other)
+
+
+def test_the_pages_example_runs(replica, other, ada):
+    page = Path(os.environ["REPOSITORY"], "docs/reference/sandboxes.md").read_text()
+    [code] = [code for code in re.findall("```python\n(.*?)```", page, re.DOTALL) if "SandboxAgent" in code]
+    names = {"AsyncSandboxClient": partial(AsyncSandboxClient, CONNECTION), "keys": KEYS, "notes": ada.app}
+    exec(code.replace("assistants", POOL).replace('"ada"', repr(ada.name)), names)
+    names["agent"].model = scripted(shell("echo hello >greeting"))
+    assert asyncio.run(names["turn"]("Greet me")) == "done"
+    assert other.checkpoints()[-1].note == "after a turn"
+    assert output(other, "cat greeting") == "hello"
