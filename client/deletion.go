@@ -106,7 +106,8 @@ func mountsWorkspace(b *v1alpha1.MountBinding, name string) bool {
 			return s.Target == m.Target && s.Name == name && s.Writer != ""
 		})
 		// During a rewind, or after a failed change, only the writer shows the mount.
-		isOpen := hasWriter && (state == v1alpha1.MountPending || state == v1alpha1.MountFailed)
+		isUnsettled := state == v1alpha1.MountPending || state == v1alpha1.MountFailed
+		isOpen := hasWriter && isUnsettled
 		return state == v1alpha1.MountMounted || isOpen
 	})
 }
