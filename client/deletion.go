@@ -14,19 +14,19 @@ import (
 // ErrTemporary means that [Workspaces.DeleteAndRetain] refused a temporary workspace, whose files cannot be retained.
 var ErrTemporary = errors.New("is temporary, so its files cannot be retained")
 
-// DeleteOption changes the deletion of a workspace.
-type DeleteOption int
+// Option changes the deletion of a workspace, or a promotion.
+type Option int
 
 // Force deletes a workspace even if it is mounted. The deletion completes once the Pod has unmounted the workspace; see
-// [Workspaces.EndSandbox].
-const Force DeleteOption = 1
+// [Workspaces.EndSandbox]. With [Workspaces.Promote], Force drops the changes of the workspace that is replaced.
+const Force Option = 1
 
 // Delete deletes a workspace and purges its files. The purge cannot be undone. Delete does not wait, and succeeds if w
 // was already deleted.
 //
 // While the workspace has forks, the error is a [*MountError] with [v1alpha1.ReasonCheckpointPinned] that names them.
 // While it is mounted, the reason is [v1alpha1.ReasonWorkspaceInUse], unless you pass [Force].
-func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace, options ...DeleteOption) error {
+func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace, options ...Option) error {
 	current, err := c.Get(ctx, w.Namespace, w.Name)
 	if err != nil {
 		return ignoreNotFound(err)
@@ -51,7 +51,7 @@ func (c *Workspaces) purge(ctx context.Context, w *v1alpha1.Workspace) error {
 // DeleteAndRetain deletes a workspace, but its files are retained for some days, as after kubectl delete. See [Retained].
 // Its forks are not affected. For a fork or another temporary workspace, the error wraps [ErrTemporary]. A mounted
 // workspace needs [Force], as for [Workspaces.Delete].
-func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace, options ...DeleteOption) error {
+func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace, options ...Option) error {
 	if w.Spec.IsTemporary() {
 		return fmt.Errorf("the workspace %s %w", w.Name, ErrTemporary)
 	}
@@ -68,7 +68,7 @@ func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace,
 }
 
 // checkNotMounted refuses to begin the deletion of a mounted workspace, unless it is forced.
-func (c *Workspaces) checkNotMounted(ctx context.Context, w *v1alpha1.Workspace, options []DeleteOption) error {
+func (c *Workspaces) checkNotMounted(ctx context.Context, w *v1alpha1.Workspace, options []Option) error {
 	if slices.Contains(options, Force) || w.DeletionTimestamp != nil {
 		return nil
 	}

@@ -79,6 +79,10 @@ type Rewound struct {
 	// Previous is the state before the rewind, including changes that were not saved yet. To undo the rewind, rewind to
 	// Previous.
 	Previous Checkpoint `json:"previous"`
+	// Changed and Ignored are what a promotion has dropped of the workspace's own changes, which Previous still contains.
+	// [v1alpha1.RewindResult] describes them.
+	Changed v1alpha1.PathList `json:"changed,omitzero"`
+	Ignored v1alpha1.PathList `json:"ignored,omitzero"`
 }
 
 // Rewind restores a workspace's files to a checkpoint. If the workspace is mounted, Rewind waits until the Pod sees the
@@ -89,11 +93,11 @@ type Rewound struct {
 // cancellation, Rewind succeeds. An error means that the rewind did not happen and never will, unless the error wraps
 // [ErrMayStillHappen] or [ErrOvertaken].
 func (c *Workspaces) Rewind(ctx context.Context, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
-	return c.rewind(ctx, to.Workspace, to, caller)
+	return c.rewind(ctx, to.Workspace, to, false, caller)
 }
 
 // rewind rewinds the named workspace. With a checkpoint of another workspace, that is a promotion.
-func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
+func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, force bool, caller *v1alpha1.Author) (Rewound, error) {
 	if err := to.requireSaved(); err != nil {
 		return Rewound{}, err
 	}
@@ -101,7 +105,7 @@ func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, cal
 	var sent *v1alpha1.Workspace
 	w, err := c.updateWhen(ctx, to.Namespace, name, caller, isFree, func(w *v1alpha1.Workspace) {
 		number := max(w.Spec.Rewind.Request, w.Status.Rewind.Request) + 1
-		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest}
+		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest, Force: force}
 		if to.Workspace != name {
 			w.Spec.Rewind.Fork = to.Workspace
 		}
@@ -132,7 +136,10 @@ func rewindResult(w *v1alpha1.Workspace, request int64) (Rewound, error) {
 	if err := requestError(result.RequestResult, request); err != nil {
 		return Rewound{}, err
 	}
-	return Rewound{Checkpoint: checkpointOf(w, result.Checkpoint), Previous: checkpointOf(w, result.Previous)}, nil
+	return Rewound{
+		Checkpoint: checkpointOf(w, result.Checkpoint), Previous: checkpointOf(w, result.Previous),
+		Changed: result.Changed, Ignored: result.Ignored,
+	}, nil
 }
 
 // requestError returns nil if result shows the success of this request.

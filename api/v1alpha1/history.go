@@ -132,7 +132,7 @@ type DroppedCheckpoints struct {
 // RewindRequest replaces a workspace's files with the files of an earlier checkpoint or of a fork. The current state is
 // saved first, and the rewind adds a new checkpoint, so a second rewind can undo the first.
 //
-// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
+// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.force) && self.force) == (has(oldSelf.force) && oldSelf.force) && (has(self.dryRun) && self.dryRun) == (has(oldSelf.dryRun) && oldSelf.dryRun) && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
 type RewindRequest struct {
 	// request starts a rewind when it is set higher than status.rewind.request. The rewind is finished when
 	// status.rewind.request reaches this number.
@@ -157,6 +157,17 @@ type RewindRequest struct {
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
+	// force promotes the fork even if this workspace has changed since the fork started, or since the fork's last
+	// promotion. Without force, such a promotion ends with the reason ParentChanged, unless this workspace is a root
+	// filesystem. It has no effect without fork.
+	//
+	// +optional
+	Force bool `json:"force,omitzero"`
+	// dryRun saves this workspace and checks the promotion, but replaces no file. Unless the promotion is refused, it
+	// ends with the reason DryRun. It has no effect without fork.
+	//
+	// +optional
+	DryRun bool `json:"dryRun,omitzero"`
 	// cancel withdraws the request. If the rewind is not finished yet, it ends with the reason RequestCanceled.
 	//
 	// +optional
@@ -223,6 +234,36 @@ type RewindResult struct {
 	//
 	// +optional
 	Previous Checkpoint `json:"previous,omitzero"`
+	// changed lists the files and Git refs that had changed in this workspace since the promoted fork started, or since
+	// its last promotion. They refuse a promotion unless it is forced. The path "./" means that the comparison failed.
+	//
+	// +optional
+	Changed PathList `json:"changed,omitzero"`
+	// ignored lists the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
+	// those files too.
+	//
+	// +optional
+	Ignored PathList `json:"ignored,omitzero"`
+}
+
+// PathList names the first few of some paths in a workspace.
+//
+// +kubebuilder:validation:MinProperties=1
+type PathList struct {
+	// paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
+	// quoted, and a long one is shortened at its start.
+	//
+	// +kubebuilder:validation:MinItems=1
+	// +kubebuilder:validation:MaxItems=20
+	// +listType=atomic
+	// +optional
+	Paths []Text `json:"paths,omitempty"`
+	// more is the number of paths that are not listed.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	More int64 `json:"more,omitempty"`
 }
 
 // HasRewindRequest reports whether the request in spec.rewind is still pending.

@@ -80,6 +80,8 @@ const (
 	ReasonCheckpointPinned   = "CheckpointPinned"
 	ReasonWorkspaceRequired  = "WorkspaceRequired"
 	ReasonWorkspaceBusy      = "WorkspaceBusy"
+	ReasonParentChanged      = "ParentChanged"
+	ReasonDryRun             = "DryRun"
 	ReasonRewindFailed       = "RewindFailed"
 	ReasonDropHistoryFailed  = "DropHistoryFailed"
 	ReasonRequestCanceled    = "RequestCanceled"
@@ -185,6 +187,8 @@ func historyReasons() []ReasonInfo {
 		{ReasonCheckpointPinned, MountFailed, nil, "The purge or the drop of history would take a checkpoint that a fork needs, or the drop one that a user has pinned. Nothing has changed.", "Delete the forks that the message names, or unpin the checkpoint."},
 		{ReasonWorkspaceRequired, MountFailed, nil, "The mount is not stored, so it has no diff, snapshot or fork.", "Mount it as a temporary workspace: with --temporary in the CLI, temporary=True in Python, or workspace.template.temporary in a MountBinding."},
 		{ReasonWorkspaceBusy, MountFailed, nil, "A process uses the mounted workspace, so it was not rewound. Nothing has changed.", "End the process that the message names, or have it leave the directory and close its files. Then rewind again."},
+		{ReasonParentChanged, MountFailed, nil, "The workspace has edits or Git refs that the fork lacks, so the fork was not promoted. The message names them. Nothing has changed.", "Fork the workspace again, and apply the first fork's patch there. To drop the workspace's changes instead, promote with --force, or with spec.rewind.force."},
+		{ReasonDryRun, MountMounted, nil, "The promotion would be accepted. Nothing has changed, because spec.rewind.dryRun is set.", ""},
 		{ReasonRewindFailed, MountFailed, nil, "The workspace was not rewound, and has the content that it had before.", "Remove the cause that the message names, and rewind again."},
 		{ReasonDropHistoryFailed, MountFailed, nil, "The store may still have older checkpoints of the workspace, or their data.", "Remove the cause that the message names, and drop the history again."},
 		{ReasonRequestCanceled, MountFailed, nil, "The request was withdrawn, the workspace's node was lost or did not respond, or the Workspace was created with the request in its spec. It is never carried out.", "Remove the cause that the message names. If the request is still needed, repeat it with a higher number."},

@@ -28,7 +28,13 @@ COMMAND_TIMEOUT = 300  # a command that exceeds it fails like any other, so its 
 MAX_SHOWN = 100_000  # a sandbox chooses the length of its output and its diffs
 PREFIX = "chat-"  # distinguishes conversations from the user's other workspaces
 CONTENT_POLICY = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
-STATUS_CODES = {"Invalid": 400, "PolicyDenied": 403, "WorkspaceNotFound": 404, "CheckpointNotFound": 404}
+STATUS_CODES = {
+    "Invalid": 400,
+    "PolicyDenied": 403,
+    "WorkspaceNotFound": 404,
+    "CheckpointNotFound": 404,
+    "ParentChanged": 409,
+}
 
 sandboxes = AsyncSandboxClient(policy="coding-agent", namespace="datalayer-runtimes", idle_timeout=IDLE_TIMEOUT)
 store = AsyncClient(policy="coding-agent", namespace="datalayer-runtimes")  # its calls wake no sandbox
@@ -136,9 +142,12 @@ def describe(rewound: Rewound) -> Json:
 
 @app.post("/conversations/{name}/attempts")
 async def best_of_three(
-    user: User, name: Name, commands: Annotated[tuple[str, str, str], Body()], test: Command
+    user: User, name: Name, commands: Annotated[tuple[str, str, str], Body()], test: Command, force: bool = False
 ) -> Json:
-    """Runs each command in its own fork, and keeps the files of the first one that passes the test."""
+    """Runs each command in its own fork, and keeps the files of the first one that passes the test.
+
+    If a turn has changed the files meanwhile, the promotion fails with ParentChanged. ?force=true drops that work.
+    """
 
     async def passes(fork: AsyncSandbox, command: str) -> bool:
         await fork.commands.run(command, command_timeout=COMMAND_TIMEOUT)
@@ -150,7 +159,8 @@ async def best_of_three(
         results = await asyncio.gather(*map(passes, forks, commands), return_exceptions=True)
         if True in results:
             winner = results.index(True)
-            return {"winner": winner} | describe(await sandbox.promote(forks[winner], stop_processes=True))
+            promoted = await sandbox.promote(forks[winner], force=force, stop_processes=True)
+            return {"winner": winner} | describe(promoted)
         for result in results:
             if isinstance(result, BaseException):
                 raise result

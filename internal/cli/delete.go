@@ -78,7 +78,7 @@ func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name
 	if o.retain {
 		remove = workspaces.DeleteAndRetain
 	}
-	var options []client.DeleteOption
+	var options []client.Option
 	if o.force {
 		options = append(options, client.Force)
 	}

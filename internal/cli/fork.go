@@ -116,6 +116,7 @@ func newPromote() *cobra.Command {
 	var f operationFlags
 	var number int64
 	var into string
+	var force bool
 	cmd := &cobra.Command{
 		Use:   "promote FORK",
 		Short: "Give a workspace the files of one of its forks",
@@ -123,21 +124,26 @@ func newPromote() *cobra.Command {
 from. That replaces the workspace's files, and merges none. They are saved first, and promote
 prints the rewind that brings them back. The fork stays until you delete it.
 
+If the workspace's diff or Git refs have changed since the fork, or since the fork's last
+promotion, promote names them and changes nothing. Ignored files and the changes of a root
+filesystem do not stop it: it replaces them, and lists them.
+
 A promotion is a rewind, so no process may use the workspace meanwhile: see "node-mounts rewind".`,
 		Example: `  node-mounts promote ada-fork-x7k2p
   node-mounts promote fork-of-a-fork --into ada`,
 		Args: cmdline.ArgsBetween(1, 1, "a FORK"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error { return c.promote(ctx, number, into) })
+			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error { return c.promote(ctx, number, into, force) })
 		},
 	}
 	addCheckpointNumberFlag(cmd, &number, "checkpoint", "`number` of one of the fork's checkpoints (default: its present state)")
 	cmd.Flags().StringVar(&into, "into", "", "`name` of the fork's parent, or of another fork of the same checkpoint (default: the workspace that was forked)")
+	cmd.Flags().BoolVar(&force, "force", false, "drop what has changed in the workspace since the fork")
 	f.addWorkspaceChangeFlags(cmd)
 	return cmd
 }
 
-func (c workspaceChange) promote(ctx context.Context, number int64, into string) error {
+func (c workspaceChange) promote(ctx context.Context, number int64, into string, force bool) error {
 	fork, err := c.requests.Require(ctx, c.namespace, c.name)
 	if err != nil {
 		return err
@@ -150,7 +156,11 @@ func (c workspaceChange) promote(ctx context.Context, number int64, into string)
 	if err != nil {
 		return err
 	}
-	promoted, err := c.requests.Promote(ctx, of, into, c.caller)
+	var options []client.Option
+	if force {
+		options = append(options, client.Force)
+	}
+	promoted, err := c.requests.Promote(ctx, of, into, c.caller, options...)
 	if err != nil {
 		return c.explainUnknownResult(err, into, "rewind")
 	}

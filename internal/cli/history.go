@@ -219,7 +219,20 @@ After --timeout or an interrupt, it cancels the rewind, and reports whether that
 func (c workspaceChange) printRewound(r client.Rewound, verb, source string) error {
 	name := r.Checkpoint.Workspace
 	undo := fmt.Sprintf("%s rewind %s %d", programName, c.workspaceArgs(name), r.Previous.Number)
-	return c.printFor(name, r, fmt.Sprintf("%s: checkpoint %d has the content of %s\nTo undo that:\n  %s", verb, r.Checkpoint.Number, source, undo))
+	dropped := describeDropped("these changes", r.Changed) + describeDropped("the changes in these ignored paths", r.Ignored)
+	return c.printFor(name, r, fmt.Sprintf("%s: checkpoint %d has the content of %s\n%sTo undo that:\n  %s", verb, r.Checkpoint.Number, source, dropped, undo))
+}
+
+// describeDropped returns the lines that list what a promotion has dropped, or "".
+func describeDropped(what string, list v1alpha1.PathList) string {
+	if len(list.Paths) == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("It has dropped %s:\n  %s\n", what, strings.Join(list.Paths, "\n  "))
+	if list.More > 0 {
+		text += fmt.Sprintf("  and %d more\n", list.More)
+	}
+	return text
 }
 
 // explainUnknownResult adds where to find the result of a request, if err does not have it. field is that of the status.

@@ -70,7 +70,7 @@ func (w *world) startAgent(namespace, node, store string) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- c.Run(ctx, &fakeAgent{api: c, node: node, store: store, copies: map[string][]grant.Copy{}, lastRequests: map[string]int64{}})
+		ended <- c.Run(ctx, &fakeAgent{api: c, node: node, store: store, copies: map[string][]grant.Copy{}, lastRequests: map[string]grant.SaveResult{}})
 	}()
 	return func() {
 		cancel()
@@ -89,7 +89,7 @@ type fakeAgent struct {
 	copies       map[string][]grant.Copy // by the Pod's UID
 	discarded    []grant.Copy
 	lastID       int
-	lastRequests map[string]int64 // the number of the last served save, by the ID of the copy
+	lastRequests map[string]grant.SaveResult // the last served save, by the ID of the copy
 }
 
 // fetching is the delay between the first status and the one with the fetched mounts.

@@ -96,14 +96,14 @@ func addCheckpoint(r *records.Record) error {
 // saveOnRequest stores the files of the command write if the request is new. It returns the workspace's head.
 func (a *fakeAgent) saveOnRequest(ctx context.Context, p plan.Pod, c grant.Copy, request grant.SaveRequest) (records.Record, error) {
 	series := a.series(p, c.Workspace)
-	if request.Number <= a.lastRequests[c.ID] {
+	if request.Number == 0 || a.lastRequests[c.ID].Completes(request) {
 		return series.Head(ctx)
 	}
 	name, _, _ := strings.Cut(c.Workspace, "@")
 	unsaved := a.store + ".unsaved." + name
 	text, err := os.ReadFile(unsaved)
 	if errors.Is(err, fs.ErrNotExist) {
-		a.lastRequests[c.ID] = request.Number
+		a.lastRequests[c.ID] = grant.SaveResult{Number: request.Number, UID: request.UID}
 		return series.Head(ctx)
 	}
 	if err != nil {
@@ -118,7 +118,7 @@ func (a *fakeAgent) saveOnRequest(ctx context.Context, p plan.Pod, c grant.Copy,
 	if err != nil {
 		return head, err
 	}
-	a.lastRequests[c.ID] = request.Number
+	a.lastRequests[c.ID] = grant.SaveResult{Number: request.Number, UID: request.UID}
 	return head, os.Remove(unsaved)
 }
 

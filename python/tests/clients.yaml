@@ -12,7 +12,7 @@
 #   save       saves the workspace, with this note
 #   rewind     rewinds to the checkpoint that has had this note. "unknown" is a number that none has.
 #   fork       forks such a checkpoint, at the default target
-#   promote    promotes the case's fork
+#   promote    promotes the case's "fork", or does so by "force"
 #   pin, unpin such a checkpoint
 #   of         "fork" makes a deletion act on the case's fork
 #   snapshot   takes a snapshot of such a checkpoint
@@ -195,7 +195,8 @@
     - {do: work in the fork}
     - {drop: all, fails: CheckpointPinned}
     - {delete: purge, fails: CheckpointPinned, workspace: {forks: 1}}
-    - {promote: fork, history: ["-", one, "-", promoted]}
+    - {promote: fork, fails: ParentChanged}
+    - {promote: force, history: ["-", one, "-", promoted]}
     - {rewind: one, history: ["-", one, "-", promoted, back to one]}
     - {unmount: work}
     - {delete: purge, of: fork}

@@ -173,7 +173,7 @@ def history_arguments(w: World, step: Json, action: str, note: str) -> list[str]
     if action == "save":
         return ["save", w.name, f"--note={note}"]
     if action == "promote":
-        return ["promote", w.fork]
+        return ["promote", w.fork, f"--force={note == 'force'}"]
     if note == "all":
         return ["drop-history", w.name]
     number = str(w.checkpoint(note)["number"])
@@ -225,6 +225,7 @@ def go(w: World, step: Json) -> str | None:
             "number": number,
             "pod": w.agent(step).pod,
             "fork": w.fork,
+            "force": note == "force",
             "access": access,
         }
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "change", w.name, json.dumps(call))
@@ -255,7 +256,7 @@ def change_history(client: Client, w: World, pod: str, action: str, note: str) -
         client.save_workspace(w.name, note=note)
         return
     if action == "promote":
-        client.promote(w.name, w.fork)
+        client.promote(w.name, w.fork, force=note == "force")
         return
     if note == "all":
         client.drop_history(w.name)

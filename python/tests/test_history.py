@@ -159,7 +159,7 @@ def test_a_promotion_returns_what_undoes_it(served: Cluster, either: Client, pod
     save_files(served, fork, fix="fixed")
     assert [change.path for change in either.diff(workspace=fork, user="ada")] == ["fix"]
 
-    promoted = either.promote(name, fork, user="ada")
+    promoted = either.promote(name, fork, force=True, user="ada")
     assert promoted.checkpoint.promoted_from == fork
     assert [either.read(path, workspace=name, user="ada") for path in ("notes", "fix")] == [b"first", b"fixed"]
     either.rewind(name, promoted.previous, user="ada")

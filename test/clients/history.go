@@ -19,6 +19,7 @@ type historyCall struct {
 	Number int64           `json:"number"`
 	Pod    string          `json:"pod"`
 	Fork   string          `json:"fork"` // the name of the fork to create or to promote
+	Force  bool            `json:"force"`
 	Access v1alpha1.Access `json:"access"`
 }
 
@@ -79,6 +80,10 @@ func promote(ctx context.Context, workspaces *client.Workspaces, namespace, into
 	if err != nil {
 		return err
 	}
-	_, err = workspaces.Promote(ctx, saved, into, call.Access.Author)
+	var options []client.Option
+	if call.Force {
+		options = append(options, client.Force)
+	}
+	_, err = workspaces.Promote(ctx, saved, into, call.Access.Author, options...)
 	return err
 }

@@ -150,7 +150,7 @@ func (f *family) fork(t *testing.T, origin *member) {
 }
 
 // replaceContent gives a member the content of a checkpoint of source. That is a rewind if they are the same member, and
-// a promotion otherwise.
+// a promotion otherwise, which drops the member's own edits.
 func (f *family) replaceContent(t *testing.T, m, source *member) {
 	target := f.anyCheckpoint(t, source)
 	t.Logf("%s gets the checkpoint %d of %s", m.name, target.Number, source.name)
@@ -160,7 +160,7 @@ func (f *family) replaceContent(t *testing.T, m, source *member) {
 		if m == source {
 			result, err = f.first.workspaces().Rewind(ctx, target, nil)
 		} else {
-			result, err = f.first.workspaces().Promote(ctx, target, m.name, nil)
+			result, err = f.first.workspaces().Promote(ctx, target, m.name, nil, client.Force)
 		}
 		return err
 	})

@@ -52,6 +52,7 @@ func hostileTreesHarmNoOtherUser(t *testing.T, c *cluster, api client.Client) {
 			s.attack(t, tree, &v1alpha1.GitSource{URL: server.URL(repo.Name), Commit: repo.CommitFiles("main", tree.base)})
 		})
 	}
+	t.Run("a promotion drops no unsaved edit", s.promotionKeepsUnsavedEdit)
 	s.ada.end()
 	// The agent recovers from some errors, by which time they may have hit another user.
 	if strings.Contains(s.ada.n.agent.Log(), unix.EMFILE.Error()) {
@@ -110,7 +111,7 @@ func (s *sharedNode) attack(t *testing.T, tree hostileTree, base *v1alpha1.GitSo
 		samples = append(samples, fork.plant(tree, "second")...)
 	})
 	s.whileAdaWorks(t, "promotion", func() {
-		eve.rewind(v1alpha1.RewindRequest{Fork: fork.workspace.Name, Checkpoint: fork.checkpoint()})
+		eve.rewind(v1alpha1.RewindRequest{Fork: fork.workspace.Name, Checkpoint: fork.checkpoint(), Force: true})
 		mustContain(t, eve.workdir(), samples)
 		fork.end()
 	})
@@ -248,14 +249,19 @@ func (w *workspaceWorld) checkpoint() int64 {
 
 func (w *workspaceWorld) rewind(to v1alpha1.RewindRequest) {
 	w.t.Helper()
+	if result := w.tryRewind(to); result.Checkpoint.Number == 0 {
+		w.t.Fatalf("the rewind has failed: %+v", result)
+	}
+}
+
+func (w *workspaceWorld) tryRewind(to v1alpha1.RewindRequest) v1alpha1.RewindResult {
+	w.t.Helper()
 	before := w.workspace.DeepCopy()
 	to.Request = before.Spec.Rewind.Request + 1
 	w.workspace.Spec.Rewind = to
 	must(w.t, w.api.Patch(w.t.Context(), w.workspace, client.MergeFrom(before)))
 	w.awaitStatus("the rewind", func(s v1alpha1.WorkspaceStatus) bool { return s.Rewind.Request == to.Request })
-	if result := w.workspace.Status.Rewind; result.Checkpoint.Number == 0 {
-		w.t.Fatalf("the rewind has failed: %+v", result)
-	}
+	return w.workspace.Status.Rewind
 }
 
 func (w *workspaceWorld) export() mounts.Export {

@@ -467,6 +467,17 @@ spec:
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
+                  dryRun:
+                    description: |-
+                      dryRun saves this workspace and checks the promotion, but replaces no file. Unless the promotion is refused, it
+                      ends with the reason DryRun. It has no effect without fork.
+                    type: boolean
+                  force:
+                    description: |-
+                      force promotes the fork even if this workspace has changed since the fork started, or since the fork's last
+                      promotion. Without force, such a promotion ends with the reason ParentChanged, unless this workspace is a root
+                      filesystem. It has no effect without fork.
+                    type: boolean
                   fork:
                     description: |-
                       fork names a Workspace to promote: its files replace this workspace's files, without merging. It must be a fork
@@ -496,8 +507,10 @@ spec:
                   rule: 'self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint
                     && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest)
                     ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") ==
-                    (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.cancel) &&
-                    self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
+                    (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.force) &&
+                    self.force) == (has(oldSelf.force) && oldSelf.force) && (has(self.dryRun)
+                    && self.dryRun) == (has(oldSelf.dryRun) && oldSelf.dryRun) &&
+                    (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
               saveIntervalSeconds:
                 description: saveIntervalSeconds is the time between saves while the
                   workspace is mounted and has changes. Defaults to 300.
@@ -1271,6 +1284,33 @@ spec:
                 description: rewind is the result of the last spec.rewind that has
                   ended.
                 properties:
+                  changed:
+                    description: |-
+                      changed lists the files and Git refs that had changed in this workspace since the promoted fork started, or since
+                      its last promotion. They refuse a promotion unless it is forced. The path "./" means that the comparison failed.
+                    minProperties: 1
+                    properties:
+                      more:
+                        description: more is the number of paths that are not listed.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      paths:
+                        description: |-
+                          paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
+                          quoted, and a long one is shortened at its start.
+                        items:
+                          description: Text is a short string that only a controller
+                            writes.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        maxItems: 20
+                        minItems: 1
+                        type: array
+                        x-kubernetes-list-type: atomic
+                    type: object
                   checkpoint:
                     description: checkpoint is the new checkpoint that the rewind
                       added.
@@ -1325,6 +1365,33 @@ spec:
                     - digest
                     - number
                     - savedAt
+                    type: object
+                  ignored:
+                    description: |-
+                      ignored lists the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
+                      those files too.
+                    minProperties: 1
+                    properties:
+                      more:
+                        description: more is the number of paths that are not listed.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      paths:
+                        description: |-
+                          paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
+                          quoted, and a long one is shortened at its start.
+                        items:
+                          description: Text is a short string that only a controller
+                            writes.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        maxItems: 20
+                        minItems: 1
+                        type: array
+                        x-kubernetes-list-type: atomic
                     type: object
                   message:
                     description: message describes the result.

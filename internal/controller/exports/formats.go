@@ -17,7 +17,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/internal/controller/access"
-	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
@@ -74,30 +73,22 @@ func (r *read) base() grant.Base { return cmp.Or(r.bases.Head.Base, r.bases.Head
 // lacksGit reports whether the base is a commit whose files are not in the store.
 func (r *read) lacksGit() bool { return r.base().Kind == grant.KindGit && r.bases.Base == nil }
 
-// view returns the files of a checkpoint, or those of the base layers if state has none.
-func (r *read) view(ctx context.Context, state *checkpoints.Opened) (*view.View, error) {
-	if !state.Checkpoint.Exists() {
-		return view.OpenLower(ctx, state.Content, r.base())
-	}
-	return view.Open(ctx, state.Content)
-}
-
 // views returns the two sides of a comparison.
 func (r *read) views(ctx context.Context) (from, to *view.View, err error) {
-	to, err = r.view(ctx, r.content)
+	to, err = r.content.View(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	if r.since == nil {
 		return to.Base(), to, nil
 	}
-	from, err = r.view(ctx, r.since)
+	from, err = r.since.View(ctx)
 	return from, to, err
 }
 
 // lookup returns what the content has at the path of the request.
 func (r *read) lookup(ctx context.Context) (*view.Node, error) {
-	files, err := r.view(ctx, r.content)
+	files, err := r.content.View(ctx)
 	if err != nil {
 		return nil, err
 	}

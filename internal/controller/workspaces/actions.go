@@ -35,6 +35,7 @@ const (
 	resize                  // authorize, charge and record spec.size and spec.history.budget
 	recordPins              // admit and commit plan.newPins
 	saveReleased            // add the checkpoint for a save request while no node holds the lock
+	compareWithFork         // find what the new promotion would overwrite
 	recordDecisions         // commit plan.record, which starts or ends a rewind or a drop
 	requestOfWriter         // write plan.request to the writer's Pod
 	expire                  // delete the idle workspace
@@ -59,6 +60,8 @@ func (r *reconciler) perform(ctx context.Context, w *v1alpha1.Workspace, p plan,
 		head, err = r.recordPins(ctx, w, p.newPins, f)
 	case saveReleased:
 		head, err = r.saveReleased(ctx, w, head)
+	case compareWithFork:
+		err = r.compareWithFork(ctx, w, f)
 	case recordDecisions:
 		head, err = r.commit(ctx, w, p.record, "recording the request")
 	case requestOfWriter:
@@ -111,7 +114,7 @@ func (r *reconciler) saveReleased(ctx context.Context, w *v1alpha1.Workspace, he
 func (r *reconciler) forwardSaveEarly(ctx context.Context, w *v1alpha1.Workspace, object *corev1.Pod) error {
 	pod := r.describePod(object, w.Name, w.Status.Writer)
 	isAtWork := pod.keepsMount && pod.showsCopy
-	if !hasSaveRequest(w) || !isAtWork || isForwarded(w, pod.request) {
+	if !hasSaveRequest(w) || !isAtWork || isForwarded(w, pod.request) || isSavingForPromotion(w, pod) {
 		return nil
 	}
 	if err := r.writeRequest(ctx, object, w.Status.Writer, withSave(pod.request, w, r.Clock.Now())); apierrors.IsConflict(err) {

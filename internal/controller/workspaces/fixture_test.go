@@ -46,7 +46,7 @@ var names = grant.NamesFor("")
 func TestController(t *testing.T) {
 	api := startAPI(t)
 	for name, test := range map[string]func(*testing.T, client.WithWatch){
-		"forks": testForks, "generations": testGenerations,
+		"forks": testForks, "promotions": testPromotions, "generations": testGenerations,
 		"workspaces": testWorkspaces, "history": testHistory, "expiry": testIdleWorkspaces, "retention": testRetention,
 		"snapshots": testSnapshots, "requests": testRequests, "protection": testProtection,
 	} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -13,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
+	"github.com/datalayer/node-mounts/internal/controller/indexmemory"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -163,8 +165,10 @@ func (r *reconciler) copyStart(ctx context.Context, origin relative, w *v1alpha1
 
 // promotion is what a new request to promote a fork would use, or why it is refused.
 type promotion struct {
-	fork    records.CheckpointRef
+	fork    relative
 	refusal *access.Problem
+	// overwritten is set by the action compareWithFork.
+	overwritten records.Overwritten
 }
 
 // readPromotion finds the checkpoint that spec.rewind names in a fork.
@@ -177,7 +181,7 @@ func (r *reconciler) readPromotion(ctx context.Context, w *v1alpha1.Workspace, h
 		err = access.Problemf(v1alpha1.ReasonRewindFailed, "the Workspace %s is not a fork of %s: promote a fork into the workspace that it was forked from", rewind.Fork, w.Name)
 	}
 	if err == nil {
-		return promotion{fork: fork.ref()}, nil
+		return promotion{fork: fork}, nil
 	}
 	refusal, isRefused := errors.AsType[*access.Problem](err)
 	if !isRefused {
@@ -187,4 +191,52 @@ func (r *reconciler) readPromotion(ctx context.Context, w *v1alpha1.Workspace, h
 		refusal.Reason = v1alpha1.ReasonRewindFailed
 	}
 	return promotion{refusal: refusal}, nil
+}
+
+// errComparisonWaits means that other work has the workers or the memory that a comparison needs.
+var errComparisonWaits = errors.New("the comparison waits for other workspaces")
+
+// compareWithFork sets what the new promotion would overwrite. After a failure, that is the whole workspace.
+func (r *reconciler) compareWithFork(ctx context.Context, w *v1alpha1.Workspace, f *facts) (err error) {
+	timeout := time.Minute // a tenant chooses the files, and the workspace's status waits meanwhile
+	if ignoresChanges(w, f.head) {
+		timeout = 15 * time.Second // the result is only reported
+	}
+	fork := f.promotion.fork
+	defer func() {
+		if err != nil {
+			f.promotion.overwritten = unknownChanges()
+		}
+	}()
+	done, err := r.admitCopy()
+	if err != nil {
+		return errComparisonWaits
+	}
+	defer done()
+	heads, err := r.headsToCompare(ctx, w, f.head, fork.head)
+	if err != nil {
+		return err
+	}
+	release, err := r.IndexMemory.Acquire(heads...)
+	if errors.Is(err, indexmemory.ErrBusy) {
+		return errComparisonWaits
+	}
+	if err != nil {
+		return err
+	}
+	defer release()
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	f.promotion.overwritten, err = checkpoints.FindOverwritten(ctx,
+		checkpoints.Ref{Series: r.SeriesOf(w), Head: &f.head}, checkpoints.Ref{Series: r.SeriesOf(fork.object), Head: &fork.head})
+	return err
+}
+
+// headsToCompare returns each record whose packs the comparison of a workspace with a fork may open.
+func (r *reconciler) headsToCompare(ctx context.Context, w *v1alpha1.Workspace, head, fork records.Record) ([]records.Record, error) {
+	if !head.IsFork() {
+		return []records.Record{head}, nil
+	}
+	bases, err := checkpoints.FindBases(ctx, r.SeriesOf(w), head)
+	return []records.Record{head, fork, bases.Head, bases.Head}, err // each fork opens the parent's packs itself
 }

@@ -163,10 +163,13 @@ func restoredParentForgetsForks(f *workspaces) {
 }
 
 // promote requests the promotion of a fork's newest checkpoint, and reconciles nothing.
-func (f *workspaces) promote(fork, into *v1alpha1.Workspace) {
+func (f *workspaces) promote(fork, into *v1alpha1.Workspace, options ...func(*v1alpha1.RewindRequest)) {
 	f.Helper()
 	f.edit(into, func(s *v1alpha1.WorkspaceSpec) {
 		s.Rewind = v1alpha1.RewindRequest{Request: s.Rewind.Request + 1, Fork: fork.Name, Checkpoint: f.head(fork).Newest().Number}
+		for _, set := range options {
+			set(&s.Rewind)
+		}
 	})
 }
 

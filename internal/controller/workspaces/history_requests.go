@@ -3,7 +3,6 @@ package workspaces
 import (
 	"cmp"
 	"fmt"
-	"time"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
@@ -62,20 +61,6 @@ func requestsOf(w *v1alpha1.Workspace, head *records.Record) []request {
 func (q request) isNew() bool { return q.number > max(q.stored.Request, q.shown.Request) }
 
 func (q request) isNewPromotion() bool { return q.isNew() && q.fork != "" }
-
-// begin adds a new request to its record, which is head. promoted is the checkpoint of a promotion. The request ends at once
-// if its checkpoint does not exist, or if it would drop a pinned one.
-func (q request) begin(head *records.Record, promoted records.CheckpointRef, now time.Time) (isPending bool) {
-	if q.fork != "" {
-		_ = head.RequestPromotion(q.number, promoted)
-	} else {
-		_ = q.start(q.number, q.checkpoint, catalog.RootOf(q.digest))
-	}
-	if q.stored.Pending {
-		q.stored.RequestedAt = now.UTC()
-	}
-	return q.stored.Pending
-}
 
 // end fails a request in the record, unless the record shows its end already.
 func (q request) end(number int64, reason, message string) { _ = q.fail(number, reason, message) }
@@ -141,7 +126,18 @@ func setRewindResult(status *v1alpha1.WorkspaceStatus, rewind records.Rewind) {
 		RequestResult: describeResult(rewind.Result, success),
 		Checkpoint:    describeCheckpoint(rewind.Checkpoint),
 		Previous:      describeCheckpoint(rewind.Previous),
+		Changed:       describePaths(rewind.Overwritten.Changed),
+		Ignored:       describePaths(rewind.Overwritten.Ignored),
 	}
+}
+
+// describePaths converts paths of a record, which a node may have written, within the limits of the CRD.
+func describePaths(paths records.Paths) (described v1alpha1.PathList) {
+	for _, path := range paths.First[:min(len(paths.First), records.MaxPaths)] {
+		described.Paths = append(described.Paths, catalog.Truncate(cmp.Or(path, "./")))
+	}
+	described.More = statusNumber(paths.More)
+	return described
 }
 
 // setDropResult copies the end of the head's drop to the status.

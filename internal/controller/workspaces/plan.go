@@ -53,6 +53,8 @@ type planner struct {
 	w *v1alpha1.Workspace
 	// blockers are the reasons why the workspace is not ready.
 	blockers []error
+	// promotionWaits is true if a new promotion cannot be decided yet.
+	promotionWaits bool
 }
 
 // makePlan computes a workspace's status and the next action. It changes neither argument. Given its own status, it
@@ -295,7 +297,7 @@ func (p *planner) nextReconcile() time.Duration {
 		return max(workers.RetryInterval, slowBackoff(blockedFor))
 	case p.pod.isUnwatched:
 		return workers.RetryInterval
-	case hasPendingRequest(p.head): // it may time out
+	case hasPendingRequest(p.head), p.promotionWaits: // it may time out
 		return workers.RetryInterval
 	case saved.Status == metav1.ConditionUnknown: // it becomes overdue
 		return max(overdueAfter-p.now.Sub(saved.LastTransitionTime.Time), time.Second)

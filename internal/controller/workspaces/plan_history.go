@@ -19,6 +19,9 @@ import (
 func (p *planner) planHistory() {
 	w := p.w
 	decided, started := p.decideRequests()
+	if p.action != noAction {
+		return
+	}
 	if lastDecision(decided) != lastDecision(p.head) && p.ownsHead() {
 		isScheduled, outcome := p.schedule(recordDecisions)
 		if isScheduled {
@@ -53,7 +56,13 @@ func (p *planner) decideRequests() (next records.Record, started []audit.Record)
 			q.end(q.number, refusal.Reason, refusal.Message)
 			continue
 		}
-		if isPending := q.begin(&next, p.promotion.fork, p.now); isPending {
+		if q.fork != "" {
+			p.decidePromotion(q, &next)
+		} else {
+			_ = q.start(q.number, q.checkpoint, catalog.RootOf(q.digest)) // it fails if its checkpoint is missing or pinned
+		}
+		if q.stored.IsPending(q.number) {
+			q.stored.RequestedAt = p.now.UTC()
 			started = append(started, q.auditRecord(p.w, v1alpha1.RequestResult{Request: q.number}))
 		}
 	}

@@ -136,7 +136,7 @@ func (p *planner) planSave() {
 		p.planSaveWithoutWriter()
 	case p.saveCannotComplete():
 		failSaveRequest(w, w.Spec.SaveRequest, savedCondition(w).Message)
-	case p.pod.isGranted() && !isForwarded(w, p.request):
+	case p.pod.isGranted() && !isForwarded(w, p.request) && !isSavingForPromotion(w, p.pod):
 		p.request = withSave(p.request, w, p.now)
 	}
 }

@@ -321,6 +321,7 @@ func TestTheLargestRecordsLeaveTheSmallestWorkspaceRoomForARewind(t *testing.T) 
 	w.update(func(r *records.Record) error {
 		c := records.Checkpoint{Root: target.Root, Note: strings.Repeat(`"`, 200), Omitted: strings.Repeat(`\`, 2000)}
 		c.Added, c.DiskBytes, c.Used, c.UsedInodes, c.Inodes = 1e8, 1e8, 1e8, 1e4, 1e4
+		c.PromotedFromID = strings.Repeat("f", 64)
 		r.Checkpoints = r.Pinned()
 		for i := range records.MaxCheckpoints {
 			c.SavedAt = time.Now().Add(time.Duration(min(i-records.MaxKeepDaily-records.MaxKeepHourly, 0)) * time.Hour)

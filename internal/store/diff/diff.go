@@ -10,6 +10,7 @@
 package diff
 
 import (
+	"cmp"
 	"context"
 	"path"
 	"strings"
@@ -145,6 +146,8 @@ type walker struct {
 	emit func(change) error
 	// Without findsRenames, the files of a renamed directory are deleted and added.
 	findsRenames bool
+	// onLeftOut, unless it is nil, gets each changed path that the filter leaves out, and its topmost part that is.
+	onLeftOut func(top, name string) error
 
 	views *view.Comparison
 	rules *rules
@@ -195,6 +198,15 @@ func (w *walker) report(c change) error {
 		}
 	}
 	return nil
+}
+
+// leaveOut counts a change that the filter leaves out.
+func (w *walker) leaveOut(why cause, in scope, p pair) error {
+	w.leftOut.count(why)
+	if w.onLeftOut == nil {
+		return nil
+	}
+	return w.onLeftOut(cmp.Or(in.top, p.displayPath()), p.displayPath())
 }
 
 func (w *walker) walk(ctx context.Context, dir directory) error {
@@ -288,8 +300,7 @@ func (w *walker) compareFiles(ctx context.Context, dir directory, p pair) error 
 	case err != nil:
 		return err
 	case why != notLeftOut:
-		w.leftOut.count(why)
-		return nil
+		return w.leaveOut(why, dir.scope, p)
 	case p.any(isUnreadable):
 		return w.report(dir.omission(p, layer.Unreadable))
 	}
@@ -311,8 +322,7 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) (err
 	case why != "" && isShown:
 		return w.report(parent.omission(p, why))
 	case why != "":
-		w.leftOut.count(dir.scope.cause)
-		return nil
+		return w.leaveOut(dir.scope.cause, dir.scope, p)
 	case !p.hasBoth():
 		return w.addOrDelete(ctx, parent, dir)
 	}

@@ -2,6 +2,7 @@ package diff
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -67,7 +68,9 @@ type rules struct {
 // scope is what the rules know about the path of a directory.
 type scope struct {
 	cause cause
-	base  *view.Node // the directory of the base with this path, or nil
+	// top is the topmost directory of the path that is left out, with a trailing slash, or "".
+	top  string
+	base *view.Node // the directory of the base with this path, or nil
 	// cost is that of the .gitignore files that apply in it.
 	cost ruleCost
 }
@@ -150,6 +153,9 @@ func (r *rules) judge(ctx context.Context, s scope, entry string) (cause, error)
 func (r *rules) enter(ctx context.Context, parent scope, dir string) (s scope, err error) {
 	s.cost = parent.cost
 	s.cause, err = r.judge(ctx, parent, dir+"/")
+	if s.cause != notLeftOut {
+		s.top = cmp.Or(parent.top, dir+"/")
+	}
 	if err != nil || parent.base == nil || s.cause == inGit {
 		return s, err
 	}

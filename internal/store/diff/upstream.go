@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"iter"
 	"path"
 	"strings"
 
@@ -26,9 +27,13 @@ type upstreamFinder struct {
 	from, to *view.View
 	// found is the path of the first such directory, with a trailing slash.
 	found string
+	gitReader
+}
 
+// gitReader reads Git's small files within the limits of one walk.
+type gitReader struct {
 	bytesRead int64
-	// err is the first failure of a read in the current directory. All later reads there return nothing.
+	// err is the first failure of a read. All later reads return nothing, until the caller resets it.
 	err error
 }
 
@@ -89,7 +94,7 @@ func (u *upstreamFinder) baselineOf(ctx context.Context, v *view.View, dir strin
 }
 
 // read returns the trimmed content of a regular file, and "" for anything else. It follows no symlink.
-func (u *upstreamFinder) read(ctx context.Context, v *view.View, name string) string {
+func (u *gitReader) read(ctx context.Context, v *view.View, name string) string {
 	if u.err != nil {
 		return ""
 	}
@@ -100,7 +105,7 @@ func (u *upstreamFinder) read(ctx context.Context, v *view.View, name string) st
 	return strings.TrimSpace(content.String())
 }
 
-func (u *upstreamFinder) copyFile(ctx context.Context, to *strings.Builder, v *view.View, name string) error {
+func (u *gitReader) copyFile(ctx context.Context, to *strings.Builder, v *view.View, name string) error {
 	u.bytesRead += lookupBytes * depthOf(name)
 	if u.bytesRead > maxGitBytes {
 		return layer.ErrTooLarge
@@ -116,10 +121,21 @@ func (u *upstreamFinder) copyFile(ctx context.Context, to *strings.Builder, v *v
 	return file.Stream(ctx, to)
 }
 
-// findPackedRef searches lines of the form "ID NAME".
-func findPackedRef(packedRefs, ref string) string {
-	for line := range strings.SplitSeq(packedRefs, "\n") {
-		if id, name, _ := strings.Cut(line, " "); name == ref {
+// packedRefs yields the name and the ID of each ref in lines of the form "ID NAME".
+func packedRefs(content string) iter.Seq2[string, string] {
+	return func(yield func(name, id string) bool) {
+		for line := range strings.SplitSeq(content, "\n") {
+			id, name, _ := strings.Cut(line, " ")
+			if commitID(id) != "" && !yield(name, id) {
+				return
+			}
+		}
+	}
+}
+
+func findPackedRef(content, ref string) string {
+	for name, id := range packedRefs(content) {
+		if name == ref {
 			return id
 		}
 	}

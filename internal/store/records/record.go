@@ -199,8 +199,10 @@ type Checkpoint struct {
 	Previous int64 `json:"previous,omitempty"`
 	// RewoundTo is the number of the checkpoint whose content it has, if a rewind has added it.
 	RewoundTo int64 `json:"rewound_to,omitempty"`
-	// PromotedFrom is the name of the fork whose content it has, if a promotion has added it.
-	PromotedFrom string `json:"promoted_from,omitempty"`
+	// PromotedFrom is the name of the fork whose content it has, if a promotion has added it. A later fork can have the
+	// same name, so PromotedFromID is the ID of its directory.
+	PromotedFrom   string `json:"promoted_from,omitempty"`
+	PromotedFromID string `json:"promoted_from_id,omitempty"`
 	// UndoSaves is for how many more saves it is kept as the state before the last rewind.
 	UndoSaves int `json:"undo_saves,omitempty"`
 }

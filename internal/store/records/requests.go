@@ -67,6 +67,8 @@ type Rewind struct {
 	Target int64 `json:"target,omitempty"`
 	// Fork is set if the request is a promotion, and names the checkpoint whose content the workspace gets.
 	Fork CheckpointRef `json:"fork,omitzero"`
+	// Overwritten is what the workspace controller has found before it decided on a promotion.
+	Overwritten Overwritten `json:"overwritten,omitzero"`
 	// After a success, Checkpoint is the one that it has added, and Previous is the one that was the newest until then.
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 	Previous   Checkpoint `json:"previous,omitzero"`
@@ -139,7 +141,7 @@ func (r *Record) CompletePromotion(request int64, content Checkpoint) error {
 	}
 	promoted := content.SameContent()
 	promoted.Added = content.Added
-	promoted.PromotedFrom = r.Rewind.Fork.Name
+	promoted.PromotedFrom, promoted.PromotedFromID = r.Rewind.Fork.Name, r.Rewind.Fork.ID
 	r.endRewindWith(promoted)
 	return nil
 }
@@ -216,6 +218,7 @@ func (r *Record) ForgetBefore(number int64) {
 	forget(&r.Rewind.Checkpoint)
 	forget(&r.Rewind.Previous)
 	r.Rewind.Message = "" // it can name damaged files
+	r.Rewind.Overwritten = Overwritten{}
 	r.Takeovers = slices.Clone(r.Takeovers)
 	for i := range r.Takeovers {
 		forget(&r.Takeovers[i].Checkpoint)

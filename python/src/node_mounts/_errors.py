@@ -69,6 +69,13 @@ class WorkspaceBusyError(MountError):
     """A process in the Pod uses the workspace, so it was not rewound. The message names the process."""
 
 
+class ParentChangedError(MountError):
+    """The workspace has changed since the fork, so the fork was not promoted. The message names the changes."""
+
+    changed: tuple[str, ...] = ()
+    """The first 20 of the changed files and Git refs."""
+
+
 class NoSpaceError(MountError):
     """The node's disk, the shared volume or the store's bucket is too full."""
 
@@ -120,6 +127,7 @@ _CLASSES = {
     "CheckpointPinned": CheckpointPinnedError,
     "WorkspaceRequired": WorkspaceRequiredError,
     "WorkspaceBusy": WorkspaceBusyError,
+    "ParentChanged": ParentChangedError,
     "NoSpace": NoSpaceError,
     "LimitExceeded": LimitExceededError,
     "Held": HeldError,
@@ -166,6 +174,8 @@ _REMEDIES = REMEDIES | {
     "CheckpointPinned": "End the forks that the message names with terminate() or delete_workspace(), or call unpin().",
     "WorkspaceRequired": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
     " image= or snapshot=. For a root, pass Root(image=..., temporary=True).",
+    "ParentChanged": "Call fork() again, and apply the first fork's patch() there. To drop the workspace's changes"
+    " instead, pass force=True.",
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
     " unmount(), and mount it again.",

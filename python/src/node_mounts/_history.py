@@ -9,7 +9,15 @@ from contextlib import suppress
 
 from ._api import SNAPSHOTS, Api, ready_condition
 from ._checkpoints import parse_checkpoint, select_checkpoint
-from ._errors import ApiError, NodeMountsError, WaitTimeoutError, WorkspaceWarning, invalid_argument, mount_error
+from ._errors import (
+    ApiError,
+    NodeMountsError,
+    ParentChangedError,
+    WaitTimeoutError,
+    WorkspaceWarning,
+    invalid_argument,
+    mount_error,
+)
 from ._object_names import Names, ObjectName, qualified
 from ._scope import split_name
 from ._types import Checkpoint, Json, Remains, Rewound
@@ -58,14 +66,22 @@ class History:
 
     async def rewind(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> Rewound:
         o = await self._workspaces.get(workspace, user)
-        return await self._rewind(o, _select(o, checkpoint, "checkpoint"))
+        return _rewound(await self._rewind(o, _select(o, checkpoint, "checkpoint")))
 
-    async def promote(self, workspace: str, fork: Checkpoint | str, user: str | None) -> Rewound:
+    async def promote(self, workspace: str, fork: Checkpoint | str, force: bool, user: str | None) -> Rewound:
+        return _rewound(await self._promote(workspace, fork, {"force": bool(force) or None}, user))
+
+    async def check_promotion(self, workspace: str, fork: Checkpoint, force: bool, user: str | None) -> None:
+        """Raises what the controller would refuse `promote` with, and replaces no file."""
+        await self._promote(workspace, fork, {"force": bool(force) or None, "dryRun": True}, user)
+
+    async def _promote(self, workspace: str, fork: Checkpoint | str, options: Json, user: str | None) -> Json:
         o = await self._workspaces.get(workspace, user)
         namespace = o["metadata"]["namespace"]
         fork = await self.checkpoint_of(fork, namespace, "fork", user)
         name = Names.of(o["spec"]).to_object(fork.workspace)
-        return await self._rewind(o, {"fork": name} | select_checkpoint(fork, fork.workspace, namespace, "fork"))
+        target = {"fork": name} | select_checkpoint(fork, fork.workspace, namespace, "fork")
+        return await self._rewind(o, target | options)
 
     async def checkpoint_of(
         self, source: Checkpoint | str, namespace: str, argument: str, user: str | None
@@ -76,8 +92,9 @@ class History:
         name, namespace = split_name(source, namespace, argument)
         return await self.save(qualified(namespace, name), None, user)
 
-    async def _rewind(self, o: Json, target: Json) -> Rewound:
-        rewind = _Request("rewind", {"fork": None, "digest": None, "cancel": None} | target)
+    async def _rewind(self, o: Json, target: Json) -> Json:
+        """Returns the Workspace whose status shows the success of the request."""
+        rewind = _Request("rewind", dict.fromkeys(("fork", "digest", "force", "dryRun", "cancel")) | target)
         try:
             o = await self._until_ended(o, rewind)
         except (NodeMountsError, KeyboardInterrupt, CancelledError) as error:
@@ -85,9 +102,8 @@ class History:
             if is_deleted or not rewind.may_be_written:
                 raise
             o = await self._give_up(o, rewind, error)
-        result = rewind.result(o)
-        warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
-        return Rewound(_checkpoint(o, result["checkpoint"]), _checkpoint(o, result["previous"]))
+        rewind.result(o)
+        return o
 
     async def _give_up(self, o: Json, rewind: "_Request", error: BaseException) -> Json:
         """Cancels a rewind for which `error` has ended the wait. Returns the Workspace if that was too late."""
@@ -280,9 +296,25 @@ class _Request:
         if result["request"] != self.number:
             message = f"another caller's {self.description} has followed, so the result of this one is unknown"
             raise mount_error("ConcurrentChange", message)
-        if result["reason"] != "Completed":
-            raise mount_error(result["reason"], result.get("message", ""))
+        if result["reason"] != ("DryRun" if self._arguments.get("dryRun") else "Completed"):
+            error = mount_error(result["reason"], result.get("message", ""))
+            if isinstance(error, ParentChangedError):
+                error.changed = tuple(result.get("changed", {}).get("paths", ()))
+            raise error
         return result
+
+
+def _rewound(o: Json) -> Rewound:
+    warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
+    result = o["status"]["rewind"]
+    changed, ignored = result.get("changed", {}), result.get("ignored", {})
+    return Rewound(
+        _checkpoint(o, result["checkpoint"]),
+        _checkpoint(o, result["previous"]),
+        changed=tuple(changed.get("paths", ())),
+        ignored=tuple(ignored.get("paths", ())),
+        unlisted=changed.get("more", 0) + ignored.get("more", 0),
+    )
 
 
 def _check_note(note: str) -> None:

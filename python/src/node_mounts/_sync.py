@@ -217,16 +217,25 @@ class Client:
         return run_blocking(self._call(timeout).history.rewind(workspace, checkpoint, user))
 
     def promote(
-        self, workspace: str, fork: Checkpoint | str, *, user: str | None = None, timeout: float = 600
+        self,
+        workspace: str,
+        fork: Checkpoint | str,
+        *,
+        force: bool = False,
+        user: str | None = None,
+        timeout: float = 600,
     ) -> Rewound:
         """Replaces a workspace's files with the files of one of its forks, without merging.
 
         Pass the fork's name to save and promote its current state, or pass a `Checkpoint` of the fork. The fork is not
         deleted. To undo the promotion, rewind to the result's `previous`.
 
+        Raises `ParentChangedError` if the workspace's diff or Git refs have changed since the fork, or since the fork's
+        last promotion. With `force=True`, and in a root, the call drops those changes, and the result names them.
+
         Raises `WorkspaceBusyError` if a process uses the mount. `rewind` describes timeouts and gVisor.
         """
-        return run_blocking(self._call(timeout).history.promote(workspace, fork, user))
+        return run_blocking(self._call(timeout).history.promote(workspace, fork, force, user))
 
     def pin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120

@@ -102,6 +102,15 @@ class Rewound:
     """The state before the rewind, including unsaved changes. To undo the rewind, rewind to this checkpoint."""
     stopped: tuple[Process, ...] = ()
     """The processes that were terminated because of `stop_processes=True`."""
+    changed: tuple[str, ...] = ()
+    """The files and Git refs whose changes a promotion has dropped, as with `force=True` or in a root.
+
+    `previous` still contains them. A path with special characters is quoted, and "./" means that they are unknown.
+    """
+    ignored: tuple[str, ...] = ()
+    """The topmost ignored paths, such as a log or ".git/", whose changes a promotion has dropped."""
+    unlisted: int = 0
+    """The number of further paths. `changed` and `ignored` each list at most 20."""
 
 
 @dataclass(frozen=True)

@@ -168,13 +168,19 @@ class AsyncClient:
         return await self._call(timeout).history.rewind(workspace, checkpoint, user)
 
     async def promote(
-        self, workspace: str, fork: Checkpoint | str, *, user: str | None = None, timeout: float = 600
+        self,
+        workspace: str,
+        fork: Checkpoint | str,
+        *,
+        force: bool = False,
+        user: str | None = None,
+        timeout: float = 600,
     ) -> Rewound:
         """Replaces a workspace's files with the files of one of its forks, without merging.
 
         See `Client.promote` for details.
         """
-        return await self._call(timeout).history.promote(workspace, fork, user)
+        return await self._call(timeout).history.promote(workspace, fork, force, user)
 
     async def pin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120

@@ -242,14 +242,20 @@ class AsyncSandbox(SdkSandbox):
         return await self._claims.fork(self, checkpoint, count, timeout)
 
     async def promote(
-        self, winner: "AsyncSandbox", *, target: str | None = None, stop_processes: bool = False, timeout: float = 600
+        self,
+        winner: "AsyncSandbox",
+        *,
+        target: str | None = None,
+        force: bool = False,
+        stop_processes: bool = False,
+        timeout: float = 600,
     ) -> Rewound:
         """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
 
         See `Sandbox.promote` for details.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
-        return await rewind.to_fork(winner, target)
+        return await rewind.to_fork(winner, target, force)
 
     async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.

@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import Any
 
 from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error
-from .._object_names import qualified
 from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
 from ._pause import pause
@@ -46,10 +45,10 @@ class Rewind:
         return await self._run(
             target,
             lambda: self._check_kept(checkpoint, target),
-            lambda: self._call().history.rewind(workspace, checkpoint, session.user),
+            lambda _: self._call().history.rewind(workspace, checkpoint, session.user),
         )
 
-    async def to_fork(self, winner: Any, target: str | None) -> Rewound:
+    async def to_fork(self, winner: Any, target: str | None, force: bool) -> Rewound:
         if not hasattr(winner, "_session"):
             raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
         session = self._session
@@ -59,14 +58,15 @@ class Rewind:
         fork = await winner._session.checkpoint(None, target, self._remaining())
         return await self._run(
             target,
-            lambda: self._check_related(fork, target),
-            lambda: self._call().history.promote(workspace, fork, session.user),
+            lambda: self._call().history.check_promotion(workspace, fork, force, session.user),
+            # What a process writes when it is ended must not refuse the promotion. The undo has those files.
+            lambda has_stopped: self._call().history.promote(workspace, fork, force or has_stopped, session.user),
         )
 
     async def _run(
-        self, target: str, check: Callable[[], Awaitable[None]], request: Callable[[], Awaitable[Rewound]]
+        self, target: str, check: Callable[[], Awaitable[None]], request: Callable[[bool], Awaitable[Rewound]]
     ) -> Rewound:
-        """`check` raises what the controller would refuse only after the processes have ended."""
+        """`check` raises the controller's refusal before any process is ended. `request` learns whether any was."""
         if self._stop_processes:
             await check()
         paused = pause(self._runtime, target, self._stop_processes, self._remaining())
@@ -74,7 +74,8 @@ class Rewind:
             try:
                 if running:
                     raise self._busy_error(running, target)
-                return replace(await _repeat_while_busy(request), stopped=tuple(stopped))
+                rewound = await _repeat_while_busy(lambda: request(bool(stopped)))
+                return replace(rewound, stopped=tuple(stopped))
             except BaseException as error:
                 if stopped:
                     error.add_note(f"These processes were ended: {_describe(stopped)}.")
@@ -91,18 +92,6 @@ class Rewind:
     async def _check_kept(self, checkpoint: Checkpoint | int, target: str) -> None:
         kept = await self._session.checkpoints(target, self._remaining())
         find_checkpoint(kept, checkpoint, self._session.workspace_at(target))
-
-    async def _check_related(self, fork: Checkpoint, target: str) -> None:
-        workspaces = self._call().workspaces
-        own = await workspaces.get(self._session.workspace_at(target), self._session.user)
-        other = await workspaces.get(qualified(fork.namespace, fork.workspace), self._session.user)
-        name = own["metadata"]["name"]
-        parent = other["status"].get("parent", {})
-        is_own_fork = parent.get("name") == name
-        is_sibling = parent == own["status"].get("parent") and other["metadata"]["name"] != name
-        if not is_own_fork and not is_sibling:
-            problem = f"{fork.workspace} is not a fork of this workspace, nor of the same checkpoint as this workspace"
-            raise mount_error("RewindFailed", problem, target)
 
 
 async def _repeat_while_busy(request: Callable[[], Awaitable[Rewound]]) -> Rewound:

@@ -245,17 +245,26 @@ class Sandbox(SdkSandbox):
         return run_blocking(self._claims.fork(self, checkpoint, count, timeout))
 
     def promote(
-        self, winner: "Sandbox", *, target: str | None = None, stop_processes: bool = False, timeout: float = 600
+        self,
+        winner: "Sandbox",
+        *,
+        target: str | None = None,
+        force: bool = False,
+        stop_processes: bool = False,
+        timeout: float = 600,
     ) -> Rewound:
         """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
 
         `winner` keeps running. To undo the promotion, rewind to the result's `previous`.
 
+        Raises `ParentChangedError` if the workspace's diff or Git refs have changed since the fork, or since the fork's
+        last promotion. With `force=True`, and in a root, the call drops those changes, and the result names them.
+
         Raises `WorkspaceBusyError` if processes use the workspace. With `stop_processes=True`, the call terminates
-        those processes instead.
+        those processes instead, once it has checked for changes.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
-        return run_blocking(rewind.to_fork(winner, target))
+        return run_blocking(rewind.to_fork(winner, target, force))
 
     def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.

@@ -11,6 +11,7 @@ from node_mounts import (
     Client,
     Empty,
     NodeMountsError,
+    ParentChangedError,
     WorkspaceRequiredError,
     PolicyDeniedError,
     Secret,
@@ -52,7 +53,9 @@ def test_a_fork_has_all_that_a_workspace_has(sandboxes, mounts, ada):
         assert output(second, "touch four; echo * $API_KEY") == f"four one three {ada.key}"
         assert [change.path for change in second.diff()] == ["four"]
         assert output(sandbox, "echo *") == "one two"
-        sandbox.promote(second)
+        with pytest.raises(ParentChangedError, match='"two"'):
+            sandbox.promote(second)
+        assert sandbox.promote(second, force=True).changed == ("two",)
     assert output(sandbox, "echo *") == "four one three"
     assert ada.workspaces() == {ada.app.name}
 

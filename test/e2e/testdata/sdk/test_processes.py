@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from k8s_agent_sandbox.models import PtySize
 from lab import OPTIONS, get, kubectl, output, until
-from node_mounts import CheckpointNotFoundError, NodeMountsError, WorkspaceBusyError
+from node_mounts import CheckpointNotFoundError, NodeMountsError, ParentChangedError, WorkspaceBusyError
 from node_mounts.sandboxes import SandboxClient
 from roots import create, pod_template, root_of
 
@@ -33,6 +33,22 @@ def background(sandbox, setup, loop="sleep 1000 & wait"):
 def exists(sandbox, pid):
     """Is true for a zombie too."""
     return sandbox.commands.run(f"test -e /proc/{pid}").exit_code == 0
+
+
+def test_an_unsaved_edit_refuses_a_promotion_before_any_process_ends(sandbox):
+    fork = sandbox.fork()
+    output(sandbox, "echo mine >notes")
+    server = background(sandbox, "trap 'echo last >state; exit' TERM")
+    if not IS_ROOT:
+        with pytest.raises(ParentChangedError, match='"notes"'):
+            sandbox.promote(fork, stop_processes=True)
+        assert exists(sandbox, server)
+        output(sandbox, "rm notes")
+    promoted = sandbox.promote(fork, stop_processes=True)
+    fork.terminate()
+    assert promoted.stopped[0].pid == server
+    assert any(path.endswith("state") for path in promoted.changed)
+    assert output(sandbox, "cat state") == "good"
 
 
 def test_a_server_is_ended_only_on_request(sandbox):

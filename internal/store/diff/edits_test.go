@@ -1,0 +1,55 @@
+package diff_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/internal/store/diff"
+	"github.com/datalayer/node-mounts/internal/store/layer/view"
+)
+
+func edits(t *testing.T, from, to *view.View) (changed, ignored []string) {
+	t.Helper()
+	check(t, diff.Edits(t.Context(), from, to,
+		func(path string) { changed = append(changed, path) }, func(path string) { ignored = append(ignored, path) }))
+	return changed, ignored
+}
+
+func TestEditsAreTheDefaultDiffAndTheValuesOfRefs(t *testing.T) {
+	origin := t.TempDir()
+	shell(t, origin, cloneBehindUpstream+"; cd ../app; git submodule update --init; git tag -a -m old old")
+	base := save(t, files{".gitignore": "*.log\nbuild/\n"}.create(t))
+	const main, pack, module = ".git/refs/heads/main", "git pack-refs --all", ".git/modules/deps/lib/"
+	for _, c := range []struct{ before, between, changed, ignored string }{
+		{"", "true", "", ""},
+		{"", "touch -d yesterday first; git status", "", ".git/"},
+		{"", "git gc; cd deps/lib; git gc", "", ".git/"},
+		{pack, "git commit --allow-empty -m a; git reset HEAD~", "", ".git/"},
+		{"", "touch .git/refs/heads/main.lock", "", ".git/"},
+		{"", "mkdir -p build/a cache; touch build/a/b build/c cache/a.log server.log", "", "build/ cache/a.log server.log"},
+		{"", "git init build/dep; cd build/dep; commit a", "", "build/"},
+
+		{"", "echo >first; rm second; mkdir new; touch new/a", "first new/ new/a second", ""},
+		{"", "git commit --allow-empty -m a", main, ".git/"},
+		{pack, "git commit --allow-empty -m a", main, ".git/"},
+		{"", "git commit --allow-empty -m a; " + pack, main, ".git/"},
+		{pack, "git tag -d old", ".git/refs/tags/old", ".git/"},
+		{"git branch a/b", "git branch -d a/b", ".git/refs/heads/a/b", ".git/"},
+		{"git branch other", "git switch other", ".git/HEAD", ".git/"},
+		{"", "echo >first; git stash", ".git/refs/stash", ".git/"},
+		{"", "cd deps/lib; git commit --allow-empty -m a", module + "HEAD", ".git/"},
+		{"git init nested", "cd nested; git commit --allow-empty -m a; git branch -m x", "nested/.git/HEAD nested/.git/refs/heads/x", "nested/.git/"},
+		{"", "mkdir .git/reftable; echo a >.git/reftable/tables.list", ".git/reftable/tables.list", ".git/"},
+		{"", "truncate -s 5M .git/packed-refs", ".git/packed-refs", ".git/"},
+	} {
+		t.Run(c.between, func(t *testing.T) {
+			dir := t.TempDir()
+			shell(t, dir, "cp -a "+origin+"/app/. .; "+c.before)
+			from := openView(t, dir, &base)
+			shell(t, dir, c.between)
+			changed, ignored := edits(t, from, openView(t, dir, &base))
+			wantLines(t, changed, strings.Fields(c.changed)...)
+			wantLines(t, ignored, strings.Fields(c.ignored)...)
+		})
+	}
+}

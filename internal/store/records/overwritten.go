@@ -1,0 +1,36 @@
+package records
+
+import "strconv"
+
+// These limits bound the size of a record.
+const (
+	MaxPaths     = 20
+	maxPathBytes = 140
+)
+
+// Overwritten is what a workspace has gained since the state that a fork knows. A promotion drops it.
+type Overwritten struct {
+	// Changed are the paths of the default diff, and the Git refs. Ignored are the topmost paths of all other changes.
+	Changed Paths `json:"changed,omitzero"`
+	Ignored Paths `json:"ignored,omitzero"`
+}
+
+// Paths lists the first few of some paths, and counts the others.
+type Paths struct {
+	First []string `json:"first"`
+	More  int64    `json:"more,omitempty"`
+}
+
+// Add appends a path. A tenant has chosen it, so it is shortened at its start, and quoted as a Go string unless it is
+// plainly printable.
+func (p *Paths) Add(path string) {
+	if len(p.First) >= MaxPaths {
+		p.More++
+		return
+	}
+	path = lastBytes(path, maxPathBytes)
+	if quoted := strconv.Quote(path); quoted != `"`+path+`"` {
+		path = quoted
+	}
+	p.First = append(p.First, path)
+}

@@ -1,0 +1,122 @@
+"""A promotion is refused if it would drop what the parent got after the fork."""
+
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from agent import save_files
+from cluster import Cluster
+
+from node_mounts import Checkpoint, Client, MountError, ParentChangedError, Process, Rewound, Workspace
+from node_mounts._sync import run_blocking
+from node_mounts.sandboxes import _rewind
+from node_mounts.sandboxes._pause import Report
+
+SERVER = Process(7, "server")
+
+
+@dataclass
+class Family:
+    """An unmounted workspace with the file "main", and a fork of it that has added "fix"."""
+
+    cluster: Cluster
+    parent: str
+    fork: str
+
+    def edit_parent(self, **files: str) -> None:
+        save_files(self.cluster, self.parent, main="main", **files)
+
+
+@pytest.fixture
+def family(served: Cluster, mounts: Client, pod: str) -> Family:
+    name = "ws-" + secrets.token_hex(4)
+    with mounts.mount(pod, Workspace("work", name, size="32Mi"), user="ada"):
+        save_files(served, name, main="main")
+    fork = mounts.fork(name, pod, user="ada").workspaces["work"]
+    save_files(served, fork, fix="fixed")
+    return Family(served, name, fork)
+
+
+def test_a_changed_parent_is_replaced_only_by_force(either: Client, family: Family) -> None:
+    family.edit_parent(notes="mine")
+    with pytest.raises(MountError, match=r'(?s)ParentChanged.*"notes".*hint: .*force=True') as refused:
+        either.promote(family.parent, family.fork, user="ada")
+    assert isinstance(refused.value, ParentChangedError)
+    assert refused.value.changed == ("notes",)
+    assert either.read("notes", workspace=family.parent, user="ada") == b"mine"
+
+    forced = either.promote(family.parent, family.fork, force=True, user="ada")
+    assert (forced.changed, forced.ignored, forced.unlisted) == (("notes",), (), 0)
+    assert either.promote(family.parent, family.fork, user="ada").changed == ()
+
+    either.rewind(family.parent, forced.previous, user="ada")
+    with pytest.raises(ParentChangedError):  # the earlier force=True does not stay in the spec
+        either.promote(family.parent, family.fork, user="ada")
+
+
+def test_many_hostile_names_are_quoted_and_counted(mounts: Client, family: Family) -> None:
+    family.edit_parent(**{200 * "\x01" + f"\x1b[2J\n{i:03}": "" for i in range(100)})
+    with pytest.raises(ParentChangedError, match=r"and \d+ more") as refused:
+        mounts.promote(family.parent, family.fork, user="ada")
+    forced = mounts.promote(family.parent, family.fork, force=True, user="ada")
+    assert len(forced.changed) + forced.unlisted == 100
+    assert forced.changed[0].endswith(r'\x1b[2J\n000"')
+    assert all(text.isprintable() for text in (refused.value.message, *forced.changed))
+
+
+class FakeSandbox:
+    """A sandbox in which a server uses the parent, and writes a file when it is ended."""
+
+    user = "ada"
+    awake = nullcontext
+
+    def __init__(self, family: Family, mounts: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.running = [SERVER]
+        self._family = family
+        self._mounts = mounts
+        self._session = self
+        monkeypatch.setattr(_rewind, "pause", self._pause)
+
+    def promote(self, force: bool) -> Rewound:
+        rewind = _rewind.Rewind(cast(Any, SimpleNamespace(session=self)), self._mounts._call, True, 60)
+        return run_blocking(rewind.to_fork(self, None, force))
+
+    @asynccontextmanager
+    async def _pause(self, *_: object) -> AsyncIterator[Report]:
+        stopped, self.running = self.running, []
+        self._family.edit_parent(state="last")
+        yield stopped, []
+
+    async def load(self, timeout: float) -> None:
+        pass
+
+    def target_of(self, target: str | None) -> str:
+        return "work"
+
+    def workspace_at(self, target: str) -> str:
+        return self._family.parent
+
+    async def checkpoint(self, *_: object) -> Checkpoint:
+        return self._mounts.save_workspace(self._family.fork, user="ada")
+
+
+def test_a_refusal_ends_no_process(mounts: Client, family: Family, monkeypatch: pytest.MonkeyPatch) -> None:
+    sandbox = FakeSandbox(family, mounts, monkeypatch)
+    family.edit_parent(notes="mine")
+    with pytest.raises(ParentChangedError, match="notes"):
+        sandbox.promote(force=False)
+    assert sandbox.running == [SERVER]
+    assert sandbox.promote(force=True).stopped == (SERVER,)
+
+
+def test_what_a_process_writes_at_its_end_refuses_nothing(
+    mounts: Client, family: Family, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    promoted = FakeSandbox(family, mounts, monkeypatch).promote(force=False)
+    assert (promoted.stopped, promoted.changed) == ((SERVER,), ("state",))
+    assert mounts.read("state", workspace=family.parent, checkpoint=promoted.previous, user="ada") == b"last"
+    assert len([c for c in mounts.checkpoints(family.parent, user="ada") if c.promoted_from]) == 1
