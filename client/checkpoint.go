@@ -13,7 +13,7 @@ type Checkpoint struct {
 	// content, which can exist after a purge or the restore of a backup.
 	Digest  string    `json:"digest,omitempty"`
 	SavedAt time.Time `json:"savedAt"`
-	// Note is the note that was passed to the save.
+	// Note is the note that was passed to the save. Only [Export.Checkpoints] and that call of [Workspaces.Save] set it.
 	Note string `json:"note,omitempty"`
 	// AddedBytes is the number of bytes that the checkpoint added to the store.
 	AddedBytes int64 `json:"addedBytes"`

@@ -49,7 +49,11 @@ func (c *Workspaces) Save(ctx context.Context, namespace, name, note string, cal
 	if w.Status.SaveRequestError != "" {
 		return Checkpoint{}, &MountError{Reason: v1alpha1.ReasonSaveFailed, Message: w.Status.SaveRequestError}
 	}
-	return checkpointOf(w, w.Status.SaveRequestCheckpoint), nil
+	saved := checkpointOf(w, w.Status.SaveRequestCheckpoint)
+	if saved.Number > 0 {
+		saved.Note = note
+	}
+	return saved, nil
 }
 
 // checkpointOf returns a checkpoint in the status of w.
@@ -60,7 +64,7 @@ func checkpointOf(w *v1alpha1.Workspace, c v1alpha1.Checkpoint) Checkpoint {
 	}
 	return Checkpoint{
 		Namespace: w.Namespace, Workspace: w.Name, Number: c.Number, Digest: c.Digest, SavedAt: c.SavedAt.UTC(),
-		Note: c.Note, AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom, Omitted: omitted,
+		AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom, Omitted: omitted,
 	}
 }
 

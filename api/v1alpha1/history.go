@@ -72,7 +72,8 @@ func (h History) Or(other History) History {
 	return *merged.DeepCopy()
 }
 
-// Checkpoint describes one saved state of a workspace.
+// Checkpoint describes one saved state of a workspace. It omits the note, because RBAC lets every user of a namespace
+// read its Workspaces.
 type Checkpoint struct {
 	// number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
 	// purged or a backup is restored.
@@ -89,10 +90,6 @@ type Checkpoint struct {
 	//
 	// +required
 	SavedAt metav1.Time `json:"savedAt,omitzero"`
-	// note is the spec.saveNote of the save request that created the checkpoint.
-	//
-	// +optional
-	Note Note `json:"note,omitempty"`
 	// addedBytes is the number of bytes that the checkpoint added to the store.
 	//
 	// +kubebuilder:validation:Minimum=1

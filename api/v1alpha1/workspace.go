@@ -262,7 +262,8 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	SaveRequest int64 `json:"saveRequest,omitempty"`
-	// saveNote becomes the note of the checkpoint that saveRequest results in. Set or remove it with each request.
+	// saveNote becomes the note of the checkpoint that saveRequest results in. Set it together with saveRequest. The
+	// workspace controller removes it when the save has ended, because other users of the namespace can read it.
 	//
 	// +kubebuilder:validation:XValidation:rule=`size(bytes(self)) <= 200`,message="must have at most 200 bytes"
 	// +optional

@@ -66,6 +66,16 @@ def test_a_rewind_returns_what_undoes_it(either: Client, first: Checkpoint) -> N
         either.rewind(name, first, user="ada")
 
 
+def test_no_object_keeps_a_note(served: Cluster, either: Client, first: Checkpoint) -> None:
+    """RBAC lets every user of the namespace list all Workspaces."""
+    saved = either.save_workspace(first.workspace, note="private", user="ada")
+    rewound = either.rewind(first.workspace, first, user="ada")
+    assert saved.note == "private"
+    assert rewound.previous == saved
+    assert "private" in {checkpoint.get("note") for checkpoint in head(served, first)["checkpoints"]}
+    assert "private" not in str(workspace(served, first))
+
+
 def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, pod: str, first: Checkpoint) -> None:
     name = first.workspace
     before = head(served, first)["checkpoints"]

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	rbacv1 "k8s.io/api/rbac/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -44,6 +45,7 @@ func workspaceAuthors(t *testing.T, o collection) {
 		t.Error("the workspace controller may change the spec of a Workspace, or delete it")
 	}
 	idleTTLs(t, o)
+	usedNotes(t, o)
 	templateAuthors(t, collection{o.judge, "mountbindings", runtimes})
 	controllersWorkspaces(t, o)
 }
@@ -62,6 +64,19 @@ func historyRequests(t *testing.T, o collection) {
 		verdict(t, o.tryPatch(t, user{name: "hub"}, "adas", change), anotherUsers)
 		verdict(t, o.tryPatch(t, user{name: "hub"}, "hubs", change), "")
 		verdict(t, o.tryPatch(t, member("ada"), "hubs", change), "belongs to a service")
+	}
+}
+
+// usedNotes checks that the workspace controller may remove a note, and change nothing else in the spec.
+func usedNotes(t *testing.T, o collection) {
+	o.add(t, member("ada"), "noted", o.spec("", "ada", fields{"saveNote": "private", "saveRequest": 1}))
+	removal := fields{"spec": fields{"saveNote": nil}}
+	verdict(t, o.tryPatch(t, workspaceController(), "noted", removal), "")
+	verdict(t, o.tryPatch(t, member("bob"), "noted", removal), anotherUsers)
+	for _, spec := range []fields{{"saveNote": "other"}, {"saveNote": nil, "saveRequest": 2}, {"saveNote": nil, "takeover": "a"}} {
+		if err := o.tryPatch(t, workspaceController(), "noted", fields{"spec": spec}); !apierrors.IsForbidden(err) {
+			t.Errorf("the workspace controller writes %v: %v", spec, err)
+		}
 	}
 }
 

@@ -519,8 +519,9 @@ spec:
                 minimum: 5
                 type: integer
               saveNote:
-                description: saveNote becomes the note of the checkpoint that saveRequest
-                  results in. Set or remove it with each request.
+                description: |-
+                  saveNote becomes the note of the checkpoint that saveRequest results in. Set it together with saveRequest. The
+                  workspace controller removes it when the save has ended, because other users of the namespace can read it.
                 maxLength: 200
                 minLength: 1
                 pattern: ^[^\x00-\x1f\x7f-\x9f]*$
@@ -832,13 +833,6 @@ spec:
                     maxLength: 71
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
-                    type: string
-                  note:
-                    description: note is the spec.saveNote of the save request that
-                      created the checkpoint.
-                    maxLength: 200
-                    minLength: 1
-                    pattern: ^[^\x00-\x1f\x7f-\x9f]*$
                     type: string
                   number:
                     description: |-
@@ -1328,13 +1322,6 @@ spec:
                         minLength: 71
                         pattern: ^sha256:[0-9a-f]{64}$
                         type: string
-                      note:
-                        description: note is the spec.saveNote of the save request
-                          that created the checkpoint.
-                        maxLength: 200
-                        minLength: 1
-                        pattern: ^[^\x00-\x1f\x7f-\x9f]*$
-                        type: string
                       number:
                         description: |-
                           number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
@@ -1415,13 +1402,6 @@ spec:
                         minLength: 71
                         pattern: ^sha256:[0-9a-f]{64}$
                         type: string
-                      note:
-                        description: note is the spec.saveNote of the save request
-                          that created the checkpoint.
-                        maxLength: 200
-                        minLength: 1
-                        pattern: ^[^\x00-\x1f\x7f-\x9f]*$
-                        type: string
                       number:
                         description: |-
                           number identifies the checkpoint. Numbers increase, with gaps. A number can be reused after the workspace is
@@ -1494,13 +1474,6 @@ spec:
                     maxLength: 71
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
-                    type: string
-                  note:
-                    description: note is the spec.saveNote of the save request that
-                      created the checkpoint.
-                    maxLength: 200
-                    minLength: 1
-                    pattern: ^[^\x00-\x1f\x7f-\x9f]*$
                     type: string
                   number:
                     description: |-

@@ -47,8 +47,13 @@ spec:
       expression: dyn(object).spec
     - name: oldSpec
       expression: dyn(oldObject).spec
+    # The workspace controller does that after a save. It needs the right to change the object, but none on its policy.
+    - name: onlyRemovesNote
+      expression: >-
+        has(variables.oldSpec.saveNote) && !has(variables.spec.saveNote) && size(variables.spec) == size(variables.oldSpec) - 1 &&
+        variables.spec.all(field, variables.spec[?field] == variables.oldSpec[?field])
     - name: writesSpec
-      expression: variables.creates || (request.operation == "UPDATE" && variables.spec != variables.oldSpec)
+      expression: variables.creates || (request.operation == "UPDATE" && variables.spec != variables.oldSpec && !variables.onlyRemovesNote)
     - name: policy
       expression: variables.spec.?policy.orValue("default")
     - name: oldPolicy

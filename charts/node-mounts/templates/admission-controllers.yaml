@@ -118,6 +118,10 @@ spec:
       expression: object.metadata.?annotations.orValue({})
     - name: old
       expression: oldObject.metadata.?annotations.orValue({})
+    - name: keepsSpec
+      expression: >-
+        dyn(oldObject).spec.all(field, field == "saveNote" || field in dyn(object).spec) &&
+        dyn(object).spec.all(field, dyn(object).spec[?field] == dyn(oldObject).spec[?field])
     - name: ownFinalizers
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
@@ -128,13 +132,13 @@ spec:
       message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
-        dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        variables.keepsSpec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
         variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&
         object.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers)) ==
         oldObject.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers))
       reason: Forbidden
-      message: "the workspace controller of node-mounts may change only its own finalizers of this object, and the annotation mounts.datalayer.io/store-id: this request needs another account"
+      message: "the workspace controller of node-mounts may change only its own finalizers of this object and the annotation mounts.datalayer.io/store-id, and remove spec.saveNote: this request needs another account"
     # A reader sends the token of its export to the Service in the status, which could then fetch the files itself.
     - expression: >-
         request.resource.resource != "mountexports" ||

@@ -37,6 +37,7 @@ type Result struct {
 // Checkpoint is a line of the format [Checkpoints].
 type Checkpoint struct {
 	v1alpha1.Checkpoint
+	Note string `json:"note,omitempty"`
 	// Pinned is true if a user has pinned it. Forks counts the forks for which it is kept.
 	Pinned bool `json:"pinned,omitempty"`
 	Forks  int  `json:"forks,omitempty"`

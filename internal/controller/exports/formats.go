@@ -55,8 +55,9 @@ func (r *read) writeCheckpoints(w io.Writer) error {
 		err := lines.Encode(export.Checkpoint{
 			Checkpoint: v1alpha1.Checkpoint{
 				Number: c.Number, Digest: c.Root.String(), SavedAt: metav1.NewTime(c.SavedAt),
-				Note: c.Note, AddedBytes: c.Added, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom,
+				AddedBytes: c.Added, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom,
 			},
+			Note:   c.Note,
 			Pinned: pin.ObjectUID != "",
 			Forks:  len(pin.Forks),
 		})

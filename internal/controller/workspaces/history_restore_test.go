@@ -108,7 +108,7 @@ func killedDuringRequests(f *workspaces) {
 	}
 	note := func(s *v1alpha1.WorkspaceSpec) { s.SaveRequest, s.SaveNote = 1, "turn 1" }
 	f.untilComplete(prepare(func() { f.edit(w, note) }), step, func() {
-		if f.expectHistory(w, older, newer, newer); w.Status.SaveRequestCheckpoint.Note != "turn 1" {
+		if f.expectHistory(w, older, newer, newer); f.head(w).Newest().Note != "turn 1" {
 			f.Fatalf("the status is %+v", w.Status)
 		}
 	})

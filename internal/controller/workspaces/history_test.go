@@ -220,7 +220,7 @@ func notesAreRecorded(f *workspaces) {
 		f.expectEnded(w, w.Spec.SaveRequest, "")
 		got := w.Status.SaveRequestCheckpoint
 		isNewest := got.Number == w.Status.Checkpoint.Number && got.Digest == newer.Root.String()
-		if !isNewest || got.Note != note || w.Status.KeptCheckpoints != kept {
+		if !isNewest || f.head(w).Newest().Note != note || w.Spec.SaveNote != "" || w.Status.KeptCheckpoints != kept {
 			f.Fatalf("the status is %+v, want the note %q", w.Status, note)
 		}
 	}
@@ -235,8 +235,13 @@ func notesAreRecorded(f *workspaces) {
 	f.save(f.store.SeriesOf(w), "later", 1)
 	newer = f.head(w).Newest()
 	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: number, Checkpoint: grant.Checkpoint{Number: noted.Number, Digest: noted.Newest().Root.String()}}})
-	if f.expectEnded(w, number, ""); w.Status.SaveRequestCheckpoint.Note != "private 1" || w.Status.Checkpoint.Number != newer.Number {
+	if f.expectEnded(w, number, ""); w.Status.SaveRequestCheckpoint.Number != noted.Number || w.Status.Checkpoint.Number != newer.Number {
 		f.Fatalf("the status is %+v", w.Status)
+	}
+
+	f.sync(w)
+	if f.reload(f.pod); f.saveRequests()["a"].Note != "" {
+		f.Errorf("after the save, the Pod has %v", f.pod.Annotations)
 	}
 
 	// The final save knows nothing of the request.

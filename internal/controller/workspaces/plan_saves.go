@@ -131,6 +131,8 @@ func (p *planner) planSave() {
 	w := p.w
 	p.takeSaveResult()
 	switch {
+	case !hasSaveRequest(w) && w.Spec.SaveNote == "": // The spec loses it after the result is reported, which is more urgent.
+		p.request.Note = ""
 	case !hasSaveRequest(w):
 	case w.Status.Writer == "":
 		p.planSaveWithoutWriter()

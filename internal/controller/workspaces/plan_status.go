@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -159,9 +158,6 @@ func setCheckpoints(status *v1alpha1.WorkspaceStatus, head records.Record) {
 	status.Used = catalog.DisplaySize(newest.Used)
 	status.Inodes = describeInodes(newest)
 	status.Omitted = catalog.Truncate(newest.Omitted)
-	if head.Drop.HasSucceeded() && status.SaveRequestCheckpoint.Number < head.Drop.Before {
-		status.SaveRequestCheckpoint.Note = "" // it has been dropped with its checkpoint
-	}
 	savedAt := catalog.OptionalTime(newest.SavedAt)
 	isNewCheckpoint := !savedAt.Equal(status.SavedAt)
 	if isNewCheckpoint && !meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionSaved) {
@@ -192,12 +188,9 @@ func describeCheckpoint(c records.Checkpoint) v1alpha1.Checkpoint {
 	if !c.Exists() || c.Number < 1 || c.SavedAt.IsZero() {
 		return v1alpha1.Checkpoint{}
 	}
-	if len(c.Note) > records.MaxNote || strings.ContainsFunc(c.Note, unicode.IsControl) {
-		c.Note = ""
-	}
 	return v1alpha1.Checkpoint{
 		Number: statusNumber(c.Number), Digest: c.Root.String(), SavedAt: metav1.NewTime(c.SavedAt).Rfc3339Copy(),
-		Note: c.Note, AddedBytes: statusNumber(c.Added), RewoundTo: statusNumber(c.RewoundTo), PromotedFrom: catalog.Truncate(c.PromotedFrom),
+		AddedBytes: statusNumber(c.Added), RewoundTo: statusNumber(c.RewoundTo), PromotedFrom: catalog.Truncate(c.PromotedFrom),
 	}
 }
 

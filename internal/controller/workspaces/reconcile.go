@@ -157,13 +157,24 @@ func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v
 	inUseChanged := setInUse(w, v1alpha1.WorkspaceFinalizer)
 	purgeChanged := retention.SetPurgeFinalizer(w)
 	annotationChanged := annotateStoreID(w)
-	if !inUseChanged && !purgeChanged && !annotationChanged {
+	noteChanged := removeUsedNote(w)
+	if !inUseChanged && !purgeChanged && !annotationChanged && !noteChanged {
 		return nil
 	}
 	if err := r.Writer.Patch(ctx, w, patch); err != nil {
-		return fmt.Errorf("writing the finalizers and annotations: %w", err)
+		return fmt.Errorf("writing the finalizers, annotations and note: %w", err)
 	}
 	return nil
+}
+
+// removeUsedNote removes the note of a save that has ended, and reports whether that is a change. Only the store, whose
+// readers are authorized for each workspace, keeps notes.
+func removeUsedNote(w *v1alpha1.Workspace) bool {
+	if w.Spec.SaveNote == "" || hasSaveRequest(w) {
+		return false
+	}
+	w.Spec.SaveNote = ""
+	return true
 }
 
 // annotateStoreID marks a workspace that has saved files, and reports whether that is a change. A backup of the object

@@ -62,7 +62,8 @@ class History:
         warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
         _warn_of_drops(o, since=previous)
         base = {"number": 0, "digest": "", "savedAt": o["metadata"]["creationTimestamp"]}
-        return _checkpoint(o, o["status"].get("saveRequestCheckpoint", base))
+        saved = o["status"].get("saveRequestCheckpoint")  # it lacks the note, because other users can read the status
+        return _checkpoint(o, saved | {"note": note} if saved else base)
 
     async def rewind(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> Rewound:
         o = await self._workspaces.get(workspace, user)

@@ -69,8 +69,8 @@ class Checkpoint:
     """Identifies the content. A number alone can be reused after a purge, or after a backup is restored."""
     saved_at: datetime
     """The time of the save or rewind that created the checkpoint."""
-    note: str | None
-    """The note that was passed to the save."""
+    note: str | None = field(compare=False)
+    """The note that was passed to the save. Only the results of that call and of `checkpoints()` have it."""
     added_bytes: int
     """The number of bytes that the checkpoint added to the store."""
     rewound_to: int | None

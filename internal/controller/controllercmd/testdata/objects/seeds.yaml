@@ -173,7 +173,6 @@ status:
     number: 2
     digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
     savedAt: "2026-01-01T00:00:00Z"
-    note: a
     addedBytes: 1
     rewoundTo: 1
     promotedFrom: a
