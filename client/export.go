@@ -256,6 +256,9 @@ func (e Export) connect(ctx context.Context, o *v1alpha1.MountExport, token stri
 		response, err := e.API.Get().AbsPath("/api/v1").Namespace(namespace).Resource("services").Name("https:"+service+":exports").
 			SubResource("proxy").Suffix(string(format)).MaxRetries(0).
 			SetHeader(export.Header, e.Namespace+"/"+string(o.UID)+"/"+token).SetHeader(export.OptionsHeader, options.Encode()).Stream(ctx)
+		if apierrors.IsForbidden(err) {
+			return nil, fmt.Errorf("%w: ask an administrator to add one of your groups to the Helm value controller.exportGroups", err)
+		}
 		if !apierrors.IsTooManyRequests(err) || time.Since(start) >= busyTimeout {
 			return response, err
 		}

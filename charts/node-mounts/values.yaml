@@ -323,12 +323,12 @@ controller:
   maxNodeProtection: 24h
   # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
   defaultPolicy: true
-  # Groups that may read all MountPolicies, which `node-mounts can-i` requires.
+  # Groups that may read all MountPolicies, which `node-mounts can-i` requires, and the CLI to choose a policy. Add the groups of the people who use it. Do not add `system:authenticated` on GKE, where that is every Google account.
   # @schema [{type: string, minLength: 1}]
-  policyReaders: ["system:authenticated"]
-  # Groups that may reach the workspace controller through the API server, which `diff` and `export` require. Policies decide what they may read.
+  policyReaders: ["system:serviceaccounts"]
+  # Groups that may reach the workspace controller through the API server, which listing checkpoints, reading files, `diff` and `export` require. Policies decide what they may read. Add the groups of the people who use these.
   # @schema [{type: string, minLength: 1}]
-  exportGroups: ["system:authenticated"]
+  exportGroups: ["system:serviceaccounts"]
   # How often the controller checks that the author of a MountBinding may still use its policy and exec into its Pod.
   # @schema {pattern: '^[1-9][0-9]*(s|m|h)([0-9]+(s|m))*$'}
   recheckInterval: 2m

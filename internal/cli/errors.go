@@ -62,7 +62,8 @@ func hintOf(err error, command string) string {
 		return "see `" + command + " --help`"
 	case errors.Is(err, errNoPolicy):
 		return "ask an administrator for the ClusterRole node-mounts-user and the verb use on a policy that selects the namespace (docs/operations/several-teams.md). " +
-			"Both need the Helm value controller.enabled=true. The verb delegate and the policy default need a ClusterRoleBinding. If you may not list the policies, pass --policy"
+			"Both need the Helm value controller.enabled=true. The verb delegate and the policy default need a ClusterRoleBinding. " +
+			"If you may not list the policies, pass --policy, or ask for one of your groups in the Helm value controller.policyReaders"
 	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; select the namespace with -n"
 	case apierrors.IsNotFound(err) && resourceOf(err) == "workspaces":

@@ -124,8 +124,9 @@ def grant_rights(cluster: Cluster) -> None:
         "client": [
             {"apiGroups": [group], "resources": ["mountbindings", "mountsnapshots", "workspaces"], "verbs": ["*"]},
             {"apiGroups": [group], "resources": ["mountexports", "retaineddata"], "verbs": ["*"]},
-            {"apiGroups": [""], "resources": ["pods", "services/proxy"], "verbs": ["get"]},
+            {"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]},
         ],
+        "exports": [{"apiGroups": [""], "resources": ["services/proxy"], "verbs": ["get"]}],
         "user": [
             {"apiGroups": [group], "resources": ["mountpolicies"], "verbs": ["use"]},
             {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"]},
@@ -133,7 +134,8 @@ def grant_rights(cluster: Cluster) -> None:
     }
     for name, rules in roles.items():
         cluster.create({"apiVersion": f"{rbac}/v1", "kind": "Role", "metadata": {"name": name}, "rules": rules})
-    for role, users in {"assistants": ["service"], "client": ["service", "ada"], "user": ["ada"]}.items():
+    bound = {"assistants": ["service"], "client": ["service", "ada"], "exports": ["service"], "user": ["ada"]}
+    for role, users in bound.items():
         binding = {"apiVersion": f"{rbac}/v1", "kind": "RoleBinding", "metadata": {"name": role}}
         subjects = [{"kind": "User", "name": user} for user in users]
         cluster.create(binding | {"roleRef": {"kind": "Role", "name": role}, "subjects": subjects})

@@ -15,9 +15,11 @@ from pathlib import Path
 import pytest
 from agent import Agent
 from cluster import NAMESPACE, Cluster, adas, required
+from kubernetes import config
 from repository import URL
 
 from node_mounts import (
+    ApiError,
     Change,
     Client,
     InvalidArgumentError,
@@ -108,6 +110,13 @@ def test_a_read_that_cannot_be_served_says_why(mounts: Client, workspace: str) -
         mounts.read("README", workspace=workspace, max_bytes=4, user="ada")
     with pytest.raises(PolicyDeniedError):
         mounts.checkpoints(adas(workspace), user="bob")
+
+
+def test_a_person_without_an_export_group_learns_the_helm_value(served: Cluster, workspace: str) -> None:
+    api_client = config.new_client_from_config(served.kubeconfig_of("ada"))
+    person = Client(policy="assistants", namespace=NAMESPACE, api_client=api_client)
+    with pytest.raises(ApiError, match=r"hint: .*controller\.exportGroups"):
+        person.checkpoints(adas(workspace))
 
 
 def test_a_burst_of_reads_succeeds(mounts: Client, workspace: str) -> None:

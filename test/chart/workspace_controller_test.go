@@ -7,6 +7,7 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
@@ -56,7 +57,7 @@ func TestTheWorkspaceControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	}
 	const account = namespace + "/" + fullname
 	want := []string{
-		"/system:authenticated: get services/proxy[https:" + fullname + "-workspaces:exports] in " + namespace,
+		"/system:serviceaccounts: get services/proxy[https:" + fullname + "-workspaces:exports] in " + namespace,
 		account + "-controller: create,patch,delete workspaces.mounts.datalayer.io in " + runtimes,
 		account + "-controller: list,watch mountsnapshots,workspaces,mountexports,retaineddata.mounts.datalayer.io in " + runtimes,
 		account + "-workspaces: create events in " + namespace,
@@ -139,4 +140,25 @@ func saveAnnotations(t *testing.T, j *judge) {
 		verdict(t, j.create(t.Context(), j.as(t, writer), runtimes, p, true), refusal)
 	}
 	verdict(t, j.create(t.Context(), j.as(t, controller), runtimes, gatewayPod(), true), onlyRequests)
+}
+
+// On GKE, system:authenticated is every Google account (GCP-2024-003).
+func TestNoRoleIsBoundToEveryUser(t *testing.T) {
+	t.Parallel()
+	var subjects []rbacv1.Subject
+	for _, o := range must(t, least, withWorkspaces).objects {
+		switch binding := o.(type) {
+		case *rbacv1.RoleBinding:
+			subjects = append(subjects, binding.Subjects...)
+		case *rbacv1.ClusterRoleBinding:
+			subjects = append(subjects, binding.Subjects...)
+		}
+	}
+	bound := map[string]int{}
+	for _, s := range subjects {
+		bound[s.Name]++
+	}
+	if bound["system:authenticated"]+bound["system:unauthenticated"] > 0 || bound["system:serviceaccounts"] != 2 {
+		t.Errorf("the subjects of the bindings are %v", bound)
+	}
 }

@@ -27,6 +27,8 @@ func canI(t *testing.T, c *cluster) {
 		t.Errorf("it lists policies that Ada may not use: %s", out)
 	}
 	c.run(t, user{"oidc:Ada", "red"}, 0, "can-i -o json", `"source": "home/users/oidc%3A%41da"`)
+	stranger := user{"mallory@example.org", "strangers"}
+	c.run(t, stranger, 1, "can-i", "controller.policyReaders")
 	c.run(t, cy(), 0, "can-i", "cy may mount nothing in the namespace red")
 	c.run(t, user{}, 0, "can-i", "default delegate home")
 	c.run(t, user{}, 0, "can-i --source teams/blue", "yes: the MountPolicy default")

@@ -78,7 +78,7 @@ func namespaceOwner(t *testing.T, c *cluster) {
 	if got := c.ask(t, owner(), request(owner(), "hub", p, cys)); got != "" {
 		t.Errorf("the hub's policy gives the owner %s", got)
 	}
-	if out := c.run(t, owner(), 0, "can-i", "researchers use home home/users/olga"); strings.Contains(out, "default") || strings.Contains(out, "delegate") {
+	if out := c.run(t, user{"olga", "blue"}, 0, "can-i", "researchers use home home/users/olga"); strings.Contains(out, "default") || strings.Contains(out, "delegate") {
 		t.Errorf("it lists rights that the owner lacks: %s", out)
 	}
 	c.run(t, owner(), 1, "grant ada --source home/users/cy --target t --policy default", "ClusterRoleBinding")

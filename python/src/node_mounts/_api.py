@@ -107,6 +107,8 @@ def response_error(status: int | None, body: str | bytes | None) -> ApiError:
         error.remedy = "Delete other such objects, or raise the namespace's ResourceQuota."
     elif reason == "Forbidden" and f'{SANDBOXES.group}" in the namespace' in message:
         error.remedy = "Check the namespace, and give the account that right, as in examples/coding-agent/account.yaml."
+    elif reason == "Forbidden" and '"services/proxy"' in message:
+        error.remedy = "Ask an administrator to add one of your groups to the Helm value controller.exportGroups."
     error.causes = details.get("causes", ())
     return error
 

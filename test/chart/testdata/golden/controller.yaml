@@ -606,7 +606,7 @@ roleRef:
 subjects:
   - apiGroup: rbac.authorization.k8s.io
     kind: Group
-    name: "system:authenticated"
+    name: "system:serviceaccounts"
 ---
 # Source: node-mounts/templates/policy-roles.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1112,7 +1112,7 @@ roleRef:
 subjects:
   - apiGroup: rbac.authorization.k8s.io
     kind: Group
-    name: "system:authenticated"
+    name: "system:serviceaccounts"
 ---
 # Source: node-mounts/templates/node-protection.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1739,8 +1739,13 @@ spec:
       expression: dyn(object).spec
     - name: oldSpec
       expression: dyn(oldObject).spec
+    # The workspace controller does that after a save. It needs the right to change the object, but none on its policy.
+    - name: onlyRemovesNote
+      expression: >-
+        has(variables.oldSpec.saveNote) && !has(variables.spec.saveNote) && size(variables.spec) == size(variables.oldSpec) - 1 &&
+        variables.spec.all(field, variables.spec[?field] == variables.oldSpec[?field])
     - name: writesSpec
-      expression: variables.creates || (request.operation == "UPDATE" && variables.spec != variables.oldSpec)
+      expression: variables.creates || (request.operation == "UPDATE" && variables.spec != variables.oldSpec && !variables.onlyRemovesNote)
     - name: policy
       expression: variables.spec.?policy.orValue("default")
     - name: oldPolicy
@@ -2071,6 +2076,10 @@ spec:
       expression: object.metadata.?annotations.orValue({})
     - name: old
       expression: oldObject.metadata.?annotations.orValue({})
+    - name: keepsSpec
+      expression: >-
+        dyn(oldObject).spec.all(field, field == "saveNote" || field in dyn(object).spec) &&
+        dyn(object).spec.all(field, dyn(object).spec[?field] == dyn(oldObject).spec[?field])
     - name: ownFinalizers
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
@@ -2081,13 +2090,13 @@ spec:
       message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
-        dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        variables.keepsSpec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
         variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&
         object.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers)) ==
         oldObject.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers))
       reason: Forbidden
-      message: "the workspace controller of node-mounts may change only its own finalizers of this object, and the annotation mounts.datalayer.io/store-id: this request needs another account"
+      message: "the workspace controller of node-mounts may change only its own finalizers of this object and the annotation mounts.datalayer.io/store-id, and remove spec.saveNote: this request needs another account"
     # A reader sends the token of its export to the Service in the status, which could then fetch the files itself.
     - expression: >-
         request.resource.resource != "mountexports" ||
