@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"regexp"
@@ -31,6 +32,9 @@ func (s *shareOptions) exclude(folder *share.Folder) error {
 		text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), saved) // PowerShell saves UTF-16
 		if err != nil {
 			return fmt.Errorf("--exclude-from: decoding %s: %w", file, err)
+		}
+		if len(bytes.TrimSpace(text)) == 0 { // as a failed command leaves it
+			return cmdline.Usage(fmt.Errorf("--exclude-from: %s is empty", file), "to hide nothing, omit the flag or put a # comment into the file")
 		}
 		for i, line := range lineEnd.Split(string(text), -1) {
 			exclusions = append(exclusions, share.Exclusion{Text: line, Source: fmt.Sprintf("%s, line %d", file, i+1), InFile: true})

@@ -316,6 +316,7 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 		{"node-mounts share --exclude .env,id.key " + dir, "looks like a list", 2, []string{at, token}},
 		{"node-mounts share --read-only --writable " + dir, "cannot be combined", 2, []string{at, token}},
 		{"node-mounts share --sandbox-only .venv " + dir, "--sandbox-only requires --writable", 2, []string{at, token}},
+		{"node-mounts share --exclude-from /dev/null " + dir, "is empty", 2, []string{at, token}},
 		{"node-mounts share --exclude-from none " + dir, "open none", 1, []string{at, token}},
 		{"node-mounts-relay", "NODE_MOUNTS_RELAY_TOKEN is not set", 2, nil},
 		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid b " + dir, "NODE_MOUNTS_BRIDGE_TOKEN is not set", 2, nil},
