@@ -46,10 +46,16 @@ func (r pathResolver) patterns(text string) ([]string, error) {
 		return nil, errors.New("the path is the whole folder")
 	}
 	patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return pattern == "/" })
+	if !strings.HasSuffix(text, "/") {
+		return patterns, nil
+	}
 	for i, pattern := range patterns {
 		// A final slash restricts a pattern to directories, but shells also complete the name of a symlink with one.
 		isOnlyWildcards := strings.Trim(path.Base(pattern), "*") == ""
-		if strings.HasSuffix(text, "/") && (isOnlyWildcards || r.isDir(pattern)) {
+		if !strings.HasSuffix(text, "/") {
+			continue
+		}
+		if isOnlyWildcards || r.isDir(pattern) {
 			patterns[i] += "/"
 		}
 	}

@@ -53,8 +53,9 @@ func (f *Folder) Hide(exclusions []Exclusion) error {
 // readings returns the .gitignore lines that an exclusion may mean, or none for a comment.
 func (e Exclusion) readings(paths pathResolver) ([]string, error) {
 	text := unwrap(e.Text)
+	isBlankOrComment := text == "" || text[0] == '#'
 	switch {
-	case e.InFile && (text == "" || text[0] == '#'):
+	case e.InFile && isBlankOrComment:
 		return nil, nil
 	case text == "":
 		return nil, errors.New("the pattern is empty")
@@ -141,7 +142,8 @@ func (f *Folder) findMistake(readings []string, paths pathResolver) string {
 		advice = "is outside the folder"
 	}
 	words := strings.Fields(plain)
-	if advice == "" && len(words) < 2 || f.matchesAny(readings) {
+	isSuspect := advice != "" || len(words) > 1
+	if !isSuspect || f.matchesAny(readings) {
 		return ""
 	}
 	if advice != "" {
