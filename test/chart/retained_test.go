@@ -75,6 +75,12 @@ func forgedRetainedData(t *testing.T, o collection, adas v1alpha1.RetainedOwner)
 	} {
 		verdict(t, o.tryPatch(t, owner, "earlier", change), onlyController)
 	}
+	// Python cannot decode a list that contains deeply nested fields.
+	nested := json.RawMessage(strings.Repeat(`{"f:a":`, 20) + "{}" + strings.Repeat("}", 20))
+	managed := fields{"manager": "m", "operation": "Update", "apiVersion": mountsGroup + "/v1alpha1", "fieldsType": "FieldsV1", "fieldsV1": nested}
+	verdict(t, o.tryPatch(t, member("ada"), "adas", fields{"metadata": fields{"managedFields": []fields{managed}}}), onlyController)
+	verdict(t, o.tryPatch(t, user{name: "ci"}, "hubs", meta("annotations", "a", "b")), ownerOrAdmin)
+
 	forged := retainedObject("forged", adas, v1alpha1.RetainedDeleted)
 	verdict(t, o.dryRun(t, o.api(t, owner).Post(), "", forged), onlyController)
 	// Not even an administrator's backup tool can bring a request along.

@@ -28,6 +28,19 @@ spec:
       expression: size(bytes("%s".format([variables.spec.?author.?groups.orValue([])])))
     - name: metadataBytes
       expression: size(bytes("%s".format([dyn(object).metadata])))
+    - name: hasData
+      expression: request.resource.resource in ["workspaces", "mountsnapshots"]
+    # A purge needs an annotation and a finalizer, for which no earlier write may use up the room. The owner can fill the
+    # first reserve too, so the workspace controllers and cluster administrators, who have this right, get a second one.
+    - name: reserve
+      expression: >-
+        !variables.hasData || oldObject == null ? 0 :
+        authorizer.group("mounts.datalayer.io").resource("workspaces").subresource("status").check("update").allowed() ? 16384 :
+        object.metadata.?annotations[?"mounts.datalayer.io/purge"].orValue("") == dyn(object).metadata.uid ? 8192 : 0
+    - name: metadataLimit
+      expression: variables.limit * 4096 + 2 * variables.groupBytes
+    - name: annotationBytes
+      expression: size(bytes("%s".format([dyn(object).metadata.?annotations.orValue({})])))
   validations:
     - expression: >-
         (oldObject != null && variables.spec == dyn(oldObject).spec) ||
@@ -42,11 +55,17 @@ spec:
       message: "spec.author.groups is too large: list only groups that `kubectl auth whoami` shows, and each once"
     # kubectl apply repeats the spec in an annotation, and the managed fields repeat its keys.
     - expression: >-
-        variables.metadataBytes <= variables.limit * 4096 + 2 * variables.groupBytes ||
+        variables.metadataBytes <= variables.metadataLimit || variables.metadataBytes <= variables.metadataLimit + variables.reserve ||
         (oldObject != null && variables.metadataBytes <= size(bytes("%s".format([dyn(oldObject).metadata]))))
       reason: Forbidden
       messageExpression: >-
         "the metadata is too large: labels, annotations, owners and managed fields may have about " + string(variables.limit * 4) + " KiB together"
+    # The API server accepts 256 KiB of annotations, which must include the reserves.
+    - expression: >-
+        !variables.hasData || variables.annotationBytes <= 240 * 1024 || variables.annotationBytes <= 240 * 1024 + variables.reserve ||
+        (oldObject != null && variables.annotationBytes <= size(bytes("%s".format([dyn(oldObject).metadata.?annotations.orValue({})]))))
+      reason: Forbidden
+      message: "the annotations are too large: they may have about 240 KiB together"
     # At a depth of 1,000, Python cannot decode an object, nor any list that has it. Those of our kinds have six levels.
     - expression: >-
         dyn(object).metadata.?managedFields.orValue([]).all(m,

@@ -46,6 +46,12 @@ spec:
     - name: mayDelete
       expression: >-
         authorizer.group("mounts.datalayer.io").resource(variables.data.kind == "Workspace" ? "workspaces" : "mountsnapshots").namespace(request.namespace).name(variables.data.name).check("delete").allowed()
+    - name: mayPurge
+      expression: >-
+        variables.mayManageAll || (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))
+    # A purge is requested by a write, for which no earlier write may use up the room.
+    - name: metadataLimit
+      expression: 'variables.new[?"mounts.datalayer.io/purge"].orValue("") == dyn(object).metadata.uid ? 12288 : 8192'
     - name: isKubernetes
       expression: >-
         request.userInfo.username in ["system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
@@ -59,7 +65,9 @@ spec:
     - expression: >-
         !variables.updates || variables.isController || (dyn(object).data == variables.data &&
         ["labels", "finalizers", "ownerReferences"].all(f, dyn(object).metadata[?f] == dyn(oldObject).metadata[?f]) &&
-        size(bytes("%s".format([dyn(object).metadata]))) <= 8192)
+        size(bytes("%s".format([dyn(object).metadata]))) <= variables.metadataLimit &&
+        dyn(object).metadata.?managedFields.orValue([]).all(m,
+        !has(m.fieldsV1) || {{ include "node-mounts.hasDepth" (dict "at" "m.fieldsV1" "depth" 8) }}))
       reason: Forbidden
       message: "only the workspace controller of node-mounts changes a RetainedData: set only its annotation mounts.datalayer.io/purge"
     # These fields decide who may purge. The controller ignores a request unless they match the store, so it is enough that
@@ -71,14 +79,13 @@ spec:
         (variables.data.namespace == request.namespace && dyn(object).data.reason in ["Deleted", "ObjectMissing"]) == variables.isOfThisNamespace)
       reason: Forbidden
       message: "a RetainedData cannot change whose data it shows: the workspace controller of node-mounts replaces one that is outdated"
-    - expression: >-
-        !variables.changesPurge || variables.mayManageAll ||
-        (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))
-      reason: Forbidden
-      messageExpression: >-
-        "the data of " + string(variables.data.name) + " may be purged only by " + (variables.isOfThisNamespace ? "its owner, or by " : "") + "an administrator with the verb manage on retaineddata: ask one"
     - expression: "!variables.changesAdoption || variables.mayManageAll"
       reason: Forbidden
       message: "only a cluster administrator may allow adoption: that needs the verb manage on retaineddata from a ClusterRoleBinding"
+    # An account that may not purge the data may write nothing at all, not even managed fields.
+    - expression: "!variables.updates || (variables.isController && !variables.changesPurge) || variables.mayPurge"
+      reason: Forbidden
+      messageExpression: >-
+        "the data of " + string(variables.data.name) + " may be purged only by " + (variables.isOfThisNamespace ? "its owner, or by " : "") + "an administrator with the verb manage on retaineddata: ask one"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "retained" "actions" (list "Deny")) }}
 {{- end }}

@@ -2363,6 +2363,19 @@ spec:
       expression: size(bytes("%s".format([variables.spec.?author.?groups.orValue([])])))
     - name: metadataBytes
       expression: size(bytes("%s".format([dyn(object).metadata])))
+    - name: hasData
+      expression: request.resource.resource in ["workspaces", "mountsnapshots"]
+    # A purge needs an annotation and a finalizer, for which no earlier write may use up the room. The owner can fill the
+    # first reserve too, so the workspace controllers and cluster administrators, who have this right, get a second one.
+    - name: reserve
+      expression: >-
+        !variables.hasData || oldObject == null ? 0 :
+        authorizer.group("mounts.datalayer.io").resource("workspaces").subresource("status").check("update").allowed() ? 16384 :
+        object.metadata.?annotations[?"mounts.datalayer.io/purge"].orValue("") == dyn(object).metadata.uid ? 8192 : 0
+    - name: metadataLimit
+      expression: variables.limit * 4096 + 2 * variables.groupBytes
+    - name: annotationBytes
+      expression: size(bytes("%s".format([dyn(object).metadata.?annotations.orValue({})])))
   validations:
     - expression: >-
         (oldObject != null && variables.spec == dyn(oldObject).spec) ||
@@ -2377,11 +2390,17 @@ spec:
       message: "spec.author.groups is too large: list only groups that `kubectl auth whoami` shows, and each once"
     # kubectl apply repeats the spec in an annotation, and the managed fields repeat its keys.
     - expression: >-
-        variables.metadataBytes <= variables.limit * 4096 + 2 * variables.groupBytes ||
+        variables.metadataBytes <= variables.metadataLimit || variables.metadataBytes <= variables.metadataLimit + variables.reserve ||
         (oldObject != null && variables.metadataBytes <= size(bytes("%s".format([dyn(oldObject).metadata]))))
       reason: Forbidden
       messageExpression: >-
         "the metadata is too large: labels, annotations, owners and managed fields may have about " + string(variables.limit * 4) + " KiB together"
+    # The API server accepts 256 KiB of annotations, which must include the reserves.
+    - expression: >-
+        !variables.hasData || variables.annotationBytes <= 240 * 1024 || variables.annotationBytes <= 240 * 1024 + variables.reserve ||
+        (oldObject != null && variables.annotationBytes <= size(bytes("%s".format([dyn(oldObject).metadata.?annotations.orValue({})]))))
+      reason: Forbidden
+      message: "the annotations are too large: they may have about 240 KiB together"
     # At a depth of 1,000, Python cannot decode an object, nor any list that has it. Those of our kinds have six levels.
     - expression: >-
         dyn(object).metadata.?managedFields.orValue([]).all(m,
@@ -2611,6 +2630,12 @@ spec:
     - name: mayDelete
       expression: >-
         authorizer.group("mounts.datalayer.io").resource(variables.data.kind == "Workspace" ? "workspaces" : "mountsnapshots").namespace(request.namespace).name(variables.data.name).check("delete").allowed()
+    - name: mayPurge
+      expression: >-
+        variables.mayManageAll || (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))
+    # A purge is requested by a write, for which no earlier write may use up the room.
+    - name: metadataLimit
+      expression: 'variables.new[?"mounts.datalayer.io/purge"].orValue("") == dyn(object).metadata.uid ? 12288 : 8192'
     - name: isKubernetes
       expression: >-
         request.userInfo.username in ["system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
@@ -2624,7 +2649,9 @@ spec:
     - expression: >-
         !variables.updates || variables.isController || (dyn(object).data == variables.data &&
         ["labels", "finalizers", "ownerReferences"].all(f, dyn(object).metadata[?f] == dyn(oldObject).metadata[?f]) &&
-        size(bytes("%s".format([dyn(object).metadata]))) <= 8192)
+        size(bytes("%s".format([dyn(object).metadata]))) <= variables.metadataLimit &&
+        dyn(object).metadata.?managedFields.orValue([]).all(m,
+        !has(m.fieldsV1) || m.fieldsV1.all(k8, m.fieldsV1[k8].all(k7, m.fieldsV1[k8][k7].all(k6, m.fieldsV1[k8][k7][k6].all(k5, m.fieldsV1[k8][k7][k6][k5].all(k4, m.fieldsV1[k8][k7][k6][k5][k4].all(k3, m.fieldsV1[k8][k7][k6][k5][k4][k3].all(k2, m.fieldsV1[k8][k7][k6][k5][k4][k3][k2].all(k1, size(m.fieldsV1[k8][k7][k6][k5][k4][k3][k2][k1]) == 0))))))))))
       reason: Forbidden
       message: "only the workspace controller of node-mounts changes a RetainedData: set only its annotation mounts.datalayer.io/purge"
     # These fields decide who may purge. The controller ignores a request unless they match the store, so it is enough that
@@ -2636,15 +2663,14 @@ spec:
         (variables.data.namespace == request.namespace && dyn(object).data.reason in ["Deleted", "ObjectMissing"]) == variables.isOfThisNamespace)
       reason: Forbidden
       message: "a RetainedData cannot change whose data it shows: the workspace controller of node-mounts replaces one that is outdated"
-    - expression: >-
-        !variables.changesPurge || variables.mayManageAll ||
-        (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))
-      reason: Forbidden
-      messageExpression: >-
-        "the data of " + string(variables.data.name) + " may be purged only by " + (variables.isOfThisNamespace ? "its owner, or by " : "") + "an administrator with the verb manage on retaineddata: ask one"
     - expression: "!variables.changesAdoption || variables.mayManageAll"
       reason: Forbidden
       message: "only a cluster administrator may allow adoption: that needs the verb manage on retaineddata from a ClusterRoleBinding"
+    # An account that may not purge the data may write nothing at all, not even managed fields.
+    - expression: "!variables.updates || (variables.isController && !variables.changesPurge) || variables.mayPurge"
+      reason: Forbidden
+      messageExpression: >-
+        "the data of " + string(variables.data.name) + " may be purged only by " + (variables.isOfThisNamespace ? "its owner, or by " : "") + "an administrator with the verb manage on retaineddata: ask one"
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-sandboxes: as in least.yaml, except:
 #        matchExpressions:
 #          - key: kubernetes.io/metadata.name
