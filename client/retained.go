@@ -51,6 +51,22 @@ func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
 	return c.WaitGone(ctx, r)
 }
 
+// PurgeAll permanently deletes several retained directories, and waits until they are gone. Unlike [Retained.Purge], it
+// accepts a directory that forks depend on, whose purge waits for theirs.
+func (c *Retained) PurgeAll(ctx context.Context, all []v1alpha1.RetainedData) error {
+	for i := range all {
+		if err := c.requestPurge(ctx, &all[i]); ignoreNotFound(err) != nil {
+			return err
+		}
+	}
+	for i := range all {
+		if err := c.WaitGone(ctx, &all[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (c *Retained) requestPurge(ctx context.Context, r *v1alpha1.RetainedData) error {
 	if r.Data.Reason == v1alpha1.RetainedOtherCluster {
 		return fmt.Errorf("the data of %s is another cluster's: purge it there", r.Data.Name)

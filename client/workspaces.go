@@ -139,8 +139,8 @@ func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v
 
 // WorkspaceProblem returns nil for a healthy workspace. Otherwise the error joins one [*MountError] for each problem:
 // saves that fail or are overdue, a loss that Spec.AcceptLoss does not list yet ([v1alpha1.ReasonChangesLost]), stored
-// data that cannot be read ([v1alpha1.ReasonDamaged]), and files that the last save could not store
-// ([v1alpha1.ReasonFilesOmitted]).
+// data that cannot be read ([v1alpha1.ReasonDamaged]), a second directory ([v1alpha1.ReasonDuplicateData]), and files
+// that the last save could not store ([v1alpha1.ReasonFilesOmitted]).
 func WorkspaceProblem(w *v1alpha1.Workspace) error {
 	var omitted error
 	if w.Status.Omitted != "" {
@@ -150,6 +150,7 @@ func WorkspaceProblem(w *v1alpha1.Workspace) error {
 		problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse),
 		problem(w, v1alpha1.ConditionChangesLost, metav1.ConditionTrue),
 		problem(w, v1alpha1.ConditionDamaged, metav1.ConditionTrue),
+		problem(w, v1alpha1.ConditionDuplicateData, metav1.ConditionTrue),
 		omitted,
 	)
 }

@@ -6,13 +6,14 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// The condition types. Ready is common to all resources that report conditions, and a Workspace can report all five.
+// The condition types. Ready is common to all resources that report conditions, and a Workspace can report all six.
 const (
-	ConditionReady       = "Ready"
-	ConditionSaved       = "Saved"
-	ConditionChangesLost = "ChangesLost"
-	ConditionMountFailed = "MountFailed"
-	ConditionDamaged     = "Damaged"
+	ConditionReady         = "Ready"
+	ConditionSaved         = "Saved"
+	ConditionChangesLost   = "ChangesLost"
+	ConditionMountFailed   = "MountFailed"
+	ConditionDamaged       = "Damaged"
+	ConditionDuplicateData = "DuplicateData"
 )
 
 // The reasons in the status of a MountBinding, a MountSnapshot or a Workspace. [Reasons] explains them. They are
@@ -89,6 +90,7 @@ const (
 	ReasonAdoptionNotAllowed   = "AdoptionNotAllowed"
 	ReasonRetainedDataConflict = "RetainedDataConflict"
 	ReasonRetainedDataNotFound = "RetainedDataNotFound"
+	ReasonDuplicateData        = "DuplicateData"
 )
 
 // ReasonInfo explains a reason to users.
@@ -153,6 +155,7 @@ func failureReasons() []ReasonInfo {
 		{ReasonAdoptionNotAllowed, MountFailed, nil, "The store has this object's data from an earlier namespace of the same name, or from another cluster. The object waits, neither empty nor adopted.", "Choose another name, or ask a cluster administrator, who can allow the adoption of an earlier namespace's data, or purge it. If another cluster still uses the store, this cluster needs a store of its own."},
 		{ReasonRetainedDataConflict, MountFailed, nil, "The retained files of a deleted Workspace with this name and owner have another base, or a service has made them under another policy.", "Use their base and policy to get them back, choose another name, or purge them; `node-mounts retained list` shows them."},
 		{ReasonRetainedDataNotFound, MountFailed, nil, "The object has the annotation " + StoreIDAnnotation + ", but the store has no data with its name and owner.", "Restore the store from a backup; a MountSnapshot must then be created again. To start without the data, leave out the annotation."},
+		{ReasonDuplicateData, MountFailed, nil, "The store has several directories for this name and owner, because a workspace was created before its backup was restored. All of them are kept.", "Choose one of the IDs in the message with `node-mounts retained choose`, or ask an administrator to."},
 		coded(ReasonWorkspaceRefused, grant.CodeWorkspaceRefused),
 		coded(ReasonSaveFailed, grant.CodeSaveFailed),
 		{ReasonSaveOverdue, MountFailed, nil, "The workspace's node has not stored its changes for ten minutes.", "Check the node, its agent and the store, and keep the node until the save is stored."},

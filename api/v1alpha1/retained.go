@@ -1,6 +1,8 @@
 package v1alpha1
 
 import (
+	"strings"
+
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -16,9 +18,12 @@ const (
 	// Workspace gets it too.
 	PurgeFinalizer = "mounts.datalayer.io/purge"
 	// StoreIDAnnotation repeats status.storeID, for objects that are restored from a backup without their status. A
-	// restored MountSnapshot uses it to adopt the same content. On a Workspace it only records that data existed, so
-	// that the restored Workspace does not start empty. The workspace controller sets the annotation.
+	// restored MountSnapshot uses it to adopt the same content. A restored Workspace does not start empty, and
+	// prefers that directory to any other of its name. The workspace controller sets the annotation.
 	StoreIDAnnotation = "mounts.datalayer.io/store-id"
+	// SetAsideAnnotation on a Workspace lists store IDs, separated by commas. They name the other directories of its name
+	// and owner that were decided against. See [RetainedDirectory.SetAside].
+	SetAsideAnnotation = "mounts.datalayer.io/set-aside"
 	// AdoptIntoAnnotation is an administrator's permission to adopt data of an earlier namespace or of another cluster.
 	// It takes effect only on a RetainedData in the release's namespace. Its value is the current UID of the namespace
 	// named in data.namespace.
@@ -43,6 +48,14 @@ const (
 // PurgeRequested reports whether an object's PurgeAnnotation equals the object's UID.
 func PurgeRequested(o metav1.Object) bool {
 	return o.GetUID() != "" && o.GetAnnotations()[PurgeAnnotation] == string(o.GetUID())
+}
+
+// SetAsideIDs returns the IDs in an object's SetAsideAnnotation.
+func SetAsideIDs(o metav1.Object) []string {
+	const maxLength = 2048 // the workspace controller caches the IDs
+	list := o.GetAnnotations()[SetAsideAnnotation]
+	list = strings.Clone(list[:min(len(list), maxLength)])
+	return strings.Fields(strings.ReplaceAll(list, ",", " "))
 }
 
 // RetainedData represents the stored files of a Workspace or a MountSnapshot that no longer exists. The workspace
@@ -196,12 +209,18 @@ type RetainedDirectory struct {
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
 	// reason explains why the data is retained. Deleted means that its object was deleted. ObjectMissing means that the
-	// object is gone, but the controller saw no deletion. The other reasons appear only in the release's namespace:
-	// NamespaceGone, OtherNamespace (the namespace was recreated), OtherCluster, and Unreadable (the newest metadata in
-	// the store is damaged). With Unreadable, the other fields may be outdated or "unknown".
+	// object is gone, but no retention period runs, as when the controller saw no deletion. The other reasons appear
+	// only in the release's namespace: NamespaceGone, OtherNamespace (the namespace was recreated), OtherCluster, and
+	// Unreadable (the newest metadata in the store is damaged). With Unreadable, the other fields may be outdated or
+	// "unknown".
 	//
 	// +required
 	Reason RetainedReason `json:"reason,omitempty"`
+	// setAside is true if another directory was chosen for the workspace. No Workspace adopts this one unless it is
+	// chosen in turn, and it stays until it is purged on request.
+	//
+	// +optional
+	SetAside bool `json:"setAside,omitzero"`
 	// deletedAt is the start of the retention period, normally the time of the deletion. The period restarts when a new
 	// object is about to adopt the data.
 	//
@@ -216,6 +235,17 @@ type RetainedDirectory struct {
 // IsAdoptable reports whether objects in the namespace that is currently named d.Namespace may adopt the data.
 func (d RetainedDirectory) IsAdoptable() bool {
 	return d.Reason == RetainedDeleted || d.Reason == RetainedObjectMissing
+}
+
+// IsOfDeletedNamespace reports whether the data's namespace in this cluster was deleted, and perhaps created again.
+func (d RetainedDirectory) IsOfDeletedNamespace() bool {
+	return d.Reason == RetainedNamespaceGone || d.Reason == RetainedOtherNamespace
+}
+
+// Duplicates reports whether d is another directory for the name and the owner of a workspace, and is not set aside.
+func (d RetainedDirectory) Duplicates(w *Workspace) bool {
+	isNamesake := d.Workspace != nil && d.Namespace == w.Namespace && d.Name == w.Name && d.Owner.Is(w.Spec.Access)
+	return isNamesake && d.StoreID != w.Status.StoreID && !d.SetAside
 }
 
 // StoreID names a directory of the store.

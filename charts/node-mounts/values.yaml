@@ -312,7 +312,7 @@ controller:
   enabled: null
   # Install the CRDs of MountBindings, MountSnapshots, Workspaces, RetainedData, MountExports, MountPolicies and MountRestrictions, unless another release owns them. Uninstalling keeps the CRDs and their objects.
   crds: true
-  # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`.
+  # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`. The files of a deleted namespace stay until an administrator purges them.
   # @schema {pattern: '^[1-9][0-9]{0,5}[hms]$'}
   retention: 168h
   # How often all stored data of each Workspace and MountSnapshot is read, to find damage while a backup still has that data. In hours or minutes.

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,12 +24,13 @@ func newRetainedCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "retained",
 		Short: "List and purge the files of deleted workspaces and snapshots",
-		Long: `The files of a Workspace or a MountSnapshot that is deleted with kubectl, or with its
-namespace, are retained for some days. A new Workspace with the same name, owner and base adopts
-them. Until they are purged, they count against their owner's limits.stored.`,
+		Long: `The files of a Workspace or a MountSnapshot that is deleted with kubectl are retained for some
+days. A new Workspace with the same name, owner and base adopts them. Until they are purged, they
+count against their owner's limits.stored. Those of a deleted namespace stay until an administrator
+purges them.`,
 		Args: cobra.NoArgs,
 	}
-	cmd.AddCommand(newRetainedList(), newRetainedPurge(), newRetainedAllow())
+	cmd.AddCommand(newRetainedList(), newRetainedPurge(), newRetainedAllow(), newRetainedChoose())
 	return cmd
 }
 
@@ -82,8 +84,12 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 		if d.PurgeAt != nil {
 			purge = d.PurgeAt.UTC().Format(time.RFC3339)
 		}
+		reason := string(d.Reason)
+		if d.SetAside {
+			reason = "SetAside"
+		}
 		rows = append(rows, []string{
-			d.Namespace, string(d.Kind), client.PlainName(d.Name), owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID,
+			d.Namespace, string(d.Kind), client.PlainName(d.Name), owner, cmdline.FormatBytes(d.Bytes), reason, purge, d.StoreID,
 			objectname.PlainText(abbreviate(d.Forks)), objectname.PlainText(d.Base), string(d.NamespaceUID), string(d.Cluster),
 		})
 	}
@@ -95,16 +101,30 @@ func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
 
 func newRetainedPurge() *cobra.Command {
 	var f operationFlags
+	var deletedNamespace string
 	cmd := &cobra.Command{
-		Use:   "purge (NAME | ID)",
+		Use:   "purge (NAME | ID | --deleted-namespace NAMESPACE)",
 		Short: "Delete retained data now",
 		Long: `purge deletes the files of a deleted workspace or snapshot, which cannot be undone. It is for
 their owner or an administrator. If several have the NAME, it needs the ID that list shows.
-It is refused while the workspace has forks.`,
-		Example: `  node-mounts retained purge ada`,
-		Args:    cmdline.ArgsBetween(1, 1, "a NAME or an ID"),
+It is refused while the workspace has forks.
+
+With --deleted-namespace, a cluster administrator purges all that deleted namespaces of that name
+have left. The data of a namespace that has the name now is not affected.`,
+		Example: `  node-mounts retained purge ada
+  node-mounts retained purge --deleted-namespace team-red`,
+		Args: cmdline.ArgsBetween(0, 1, "a NAME or an ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case (len(args) == 0) == (deletedNamespace == ""):
+				return cmdline.Usage(errors.New("purge needs either a NAME, an ID or --deleted-namespace"), "")
+			case deletedNamespace != "" && f.forUser != "":
+				return cmdline.Usage(errors.New("--deleted-namespace purges the data of all users, and excludes --user"), "`node-mounts delete-user -A` purges one user's data")
+			}
 			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error {
+				if deletedNamespace != "" {
+					return o.purgeDeletedNamespace(ctx, deletedNamespace)
+				}
 				r, err := o.findRetained(ctx, args[0])
 				if err != nil {
 					return err
@@ -118,10 +138,30 @@ It is refused while the workspace has forks.`,
 			})
 		},
 	}
+	cmd.Flags().StringVar(&deletedNamespace, "deleted-namespace", "", "purge all workspaces and snapshots of the deleted `NAMESPACE`")
 	f.addUserFlags(cmd)
 	f.clusterFlags.addFlags(cmd)
 	f.addTimeoutFlag(cmd, defaultDeleteWait)
 	return cmd
+}
+
+func (o *operation) purgeDeletedNamespace(ctx context.Context, name string) error {
+	all, err := o.retained().List(ctx, metav1.NamespaceAll)
+	if err != nil {
+		return err
+	}
+	left := slices.DeleteFunc(all, func(r v1alpha1.RetainedData) bool { return r.Data.Namespace != name || !r.Data.IsOfDeletedNamespace() })
+	if len(left) == 0 {
+		return cmdline.WithHint(fmt.Errorf("no data of a deleted namespace %.80q is retained", name), "`node-mounts retained list -A"+o.clusterArgs+"` shows what is")
+	}
+	o.progress.Show("purging " + cmdline.Plural(len(left), "directory", "directories"))
+	if err := o.retained().PurgeAll(ctx, left); err != nil {
+		return err
+	}
+	for i := range left {
+		fmt.Fprintf(o.out, "%s: its files are purged\n", describeRetained(&left[i]))
+	}
+	return nil
 }
 
 func (s *session) findRetained(ctx context.Context, nameOrID string) (*v1alpha1.RetainedData, error) {
@@ -156,7 +196,7 @@ func newRetainedAllow() *cobra.Command {
 		Short: "Let a namespace adopt the data of an earlier one with its name, or of a stopped cluster",
 		Long: `allow is for a cluster administrator, after a namespace was recreated or restored. Run it only
 if the same team has the namespace now. Each workspace and snapshot then goes to the object with its
-name and owner, whenever that is created.
+name and owner, whenever that is created, and stays until then.
 
 It leaves another cluster's data alone. With --stopped-cluster, you state that the cluster is gone for
 good, or that this store is a copy which it does not use. A cluster that still uses the store would

@@ -2,7 +2,7 @@ package telemetry
 
 // ControllerMetrics describes the metrics of both controllers.
 func ControllerMetrics() []Info {
-	return []Info{HoldersMetric(), WorkspacesMetric(), CacheStaleMetric(), UndecodableMetric(), RevocationFailingMetric()}
+	return []Info{HoldersMetric(), WorkspacesMetric(), RetainedMetric(), CacheStaleMetric(), UndecodableMetric(), RevocationFailingMetric()}
 }
 
 // HoldersMetric describes the controller's gauge of holder Pods.
@@ -20,6 +20,15 @@ func WorkspacesMetric() Info {
 		"node_mounts_workspaces", gauge,
 		"Number of Workspaces, by the type and the reason of each of their conditions. `ChangesLost` counts for an hour. Only the leader reports it.",
 		[]string{"condition", "reason"},
+	}
+}
+
+// RetainedMetric describes the workspace controller's gauge of RetainedData.
+func RetainedMetric() Info {
+	return Info{
+		"node_mounts_retained_directories", gauge,
+		"Number of workspaces and snapshots that are stored without an object, by the reason of their RetainedData. `NamespaceGone` and `OtherNamespace` wait for an administrator. Only the leader reports it.",
+		[]string{"reason"},
 	}
 }
 

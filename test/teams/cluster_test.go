@@ -114,7 +114,12 @@ func newCluster(t *testing.T) *cluster {
 // follow runs the commands of one section of the guide. It only records the arguments of helm, for install.
 func (c *cluster) follow(t *testing.T, section string) {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/operations/several-teams.md")
+	c.followPage(t, "operations/several-teams.md", section)
+}
+
+func (c *cluster) followPage(t *testing.T, page, section string) {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/" + page)
 	must(t, err)
 	_, rest, _ := strings.Cut(string(text), "\n## "+section+"\n")
 	rest, _, _ = strings.Cut(rest, "\n## ")

@@ -55,7 +55,7 @@ type fleet struct {
 	metrics []string // the controllers' addresses
 
 	workspaceController user
-	startWorkspaces     func(*testing.T)
+	startWorkspaces     func(t *testing.T, args ...string)
 	stopWorkspaces      func()
 
 	// Commands have a proxy of their own, so that a controller's request is never counted as theirs.
@@ -82,6 +82,11 @@ func TestManyUsers(t *testing.T) {
 	t.Run("idle workspaces cost nothing", f.staysIdle)
 	t.Run("a Secret reaches only the owner that it names", f.secretsNameTheirOwner)
 	t.Run("a service's user has limits by default", f.defaultLimits)
+	t.Run("full metadata blocks no purge", f.fullMetadataBlocksNoPurge)
+	t.Run("users are kept out during a restore", f.usersAreKeptOut)
+	t.Run("a user arrives before the restore", f.userArrivesBeforeRestore)
+	t.Run("a user arrives in a new cluster before its restore", f.userArrivesInNewCluster)
+	t.Run("a deleted namespace's data is kept", f.deletedNamespaceIsKept) // last, because it deletes the namespace blue
 }
 
 func newFleet(t *testing.T) *fleet {
@@ -96,8 +101,8 @@ func newFleet(t *testing.T) *fleet {
 	t.Cleanup(f.controllerProxy.start(t, f.controller, "--metrics-listen="+f.metrics[0]))
 	pod := deployments.Items[0].Spec.Template.Spec
 	f.workspaceController = user{"system:serviceaccount:" + system + ":" + pod.ServiceAccountName, "system:serviceaccounts"}
-	f.startWorkspaces = func(t *testing.T) {
-		f.stopWorkspaces = f.controllerProxy.start(t, pod, "--metrics-listen="+f.metrics[1], "--root="+f.root, "--exports-service=")
+	f.startWorkspaces = func(t *testing.T, args ...string) {
+		f.stopWorkspaces = f.controllerProxy.start(t, pod, append(args, "--metrics-listen="+f.metrics[1], "--root="+f.root, "--exports-service=")...)
 	}
 	f.startWorkspaces(t)
 	t.Cleanup(func() { f.stopWorkspaces() })
@@ -146,14 +151,7 @@ func (p *recordingProxy) takeRequests() []string {
 // counts each namespace and checks the Secrets of bridges from its cache, whether or not there are workspaces.
 func (f *fleet) reconciles(t *testing.T) (counters []string) {
 	for _, address := range f.metrics {
-		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+address+"/metrics", nil)
-		must(t, err)
-		response, err := http.DefaultClient.Do(request)
-		must(t, err)
-		text, err := io.ReadAll(response.Body)
-		must(t, err)
-		must(t, response.Body.Close())
-		for line := range strings.Lines(string(text)) {
+		for line := range strings.Lines(scrape(t, address)) {
 			isRecount := strings.Contains(line, `"restrictions",result="requeue_after"`) || strings.Contains(line, `"bridge-secrets",result="requeue_after"`)
 			if strings.HasPrefix(line, "controller_runtime_reconcile_total") && !isRecount {
 				counters = append(counters, line)
@@ -164,6 +162,17 @@ func (f *fleet) reconciles(t *testing.T) (counters []string) {
 		t.Fatal("the controllers count no reconciles")
 	}
 	return counters
+}
+
+func scrape(t *testing.T, address string) string {
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+address+"/metrics", nil)
+	must(t, err)
+	response, err := http.DefaultClient.Do(request)
+	must(t, err)
+	text, err := io.ReadAll(response.Body)
+	must(t, err)
+	must(t, response.Body.Close())
+	return string(text)
 }
 
 // command runs node-mounts through its proxy, and returns its output. Unlike those of run, its arguments may have spaces.
@@ -224,7 +233,7 @@ func (f *fleet) awaitObject(t *testing.T, what string, o client.Object, done fun
 
 func (f *fleet) awaitRetained(t *testing.T, w *v1alpha1.Workspace) {
 	t.Helper()
-	retained := v1alpha1.NewRetainedData(w.Namespace, v1alpha1.RetainedDirectory{Namespace: w.Namespace, StoreID: w.Status.StoreID})
+	retained := retainedDataOf(w.Namespace, w)
 	f.awaitObject(t, "the retained data", retained, func() bool { return retained.Data.Reason == v1alpha1.RetainedDeleted })
 }
 

@@ -158,9 +158,10 @@ spec:
               reason:
                 description: |-
                   reason explains why the data is retained. Deleted means that its object was deleted. ObjectMissing means that the
-                  object is gone, but the controller saw no deletion. The other reasons appear only in the release's namespace:
-                  NamespaceGone, OtherNamespace (the namespace was recreated), OtherCluster, and Unreadable (the newest metadata in
-                  the store is damaged). With Unreadable, the other fields may be outdated or "unknown".
+                  object is gone, but no retention period runs, as when the controller saw no deletion. The other reasons appear
+                  only in the release's namespace: NamespaceGone, OtherNamespace (the namespace was recreated), OtherCluster, and
+                  Unreadable (the newest metadata in the store is damaged). With Unreadable, the other fields may be outdated or
+                  "unknown".
                 enum:
                 - Deleted
                 - ObjectMissing
@@ -169,6 +170,11 @@ spec:
                 - OtherCluster
                 - Unreadable
                 type: string
+              setAside:
+                description: |-
+                  setAside is true if another directory was chosen for the workspace. No Workspace adopts this one unless it is
+                  chosen in turn, and it stays until it is purged on request.
+                type: boolean
               storeID:
                 description: storeID is the status.storeID of the object that owned
                   the data.

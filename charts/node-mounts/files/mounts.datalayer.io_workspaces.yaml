@@ -870,7 +870,8 @@ spec:
                   conditions describes the workspace's health. Ready is true if the size is allocated and the workspace can be
                   mounted. Saved is false while saves fail or are overdue, and unknown while a save is pending or the node's agent
                   is not ready. ChangesLost appears after a takeover or a rollback of the store. Damaged appears while some stored
-                  data cannot be read. MountFailed appears after a failed mount, until a mount succeeds.
+                  data cannot be read. MountFailed appears after a failed mount, until a mount succeeds. DuplicateData appears
+                  while the store has another directory for the workspace's name and owner, as after a late restore.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.

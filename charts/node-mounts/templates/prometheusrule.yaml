@@ -157,6 +157,23 @@ spec:
             summary: "{{`{{ $value }}`}} workspaces have stored data that cannot be read"
             description: Keep the backups of the store, and the nodes that have those workspaces.
             runbook_url: {{ $runbooks }}/NodeMountWorkspaceDamaged.md
+        - alert: NodeMountWorkspaceDuplicated
+          expr: max by (namespace) (node_mounts_workspaces{reason="DuplicateData"}) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: Workspaces have two directories in the store
+            description: They were created before their backup was restored, so their users do not see the restored files.
+            runbook_url: {{ $runbooks }}/NodeMountWorkspaceDuplicated.md
+        - alert: NodeMountNamespaceDataRetained
+          expr: max by (namespace, reason) (node_mounts_retained_directories{reason=~"NamespaceGone|OtherNamespace"}) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{`{{ $value }}`}} workspaces and snapshots of deleted namespaces are retained"
+            description: They stay in the store until an administrator restores or purges them.
+            runbook_url: {{ $runbooks }}/NodeMountNamespaceDataRetained.md
         {{- end }}
         {{- if .Values.store.url }}
         # Few requests are made while the bucket is down, so this uses the share of failures, and not their rate.

@@ -35,7 +35,8 @@ one. A bucket as TARGET must first pass the same probe of conditional writes as 
 
 It leaves a workspace in TARGET as it is if that is newer, or has files that STORE has lost to
 damage or a rollback. It then goes on with the others, and exits with 3. It lists forks, which are
-temporary, and does not copy them.`,
+temporary, and does not copy them. It warns if TARGET has another directory for a copied
+workspace's name and owner, and keeps both.`,
 		Example: `  node-mounts store copy s3://my-bucket/store gs://new-bucket/store
   node-mounts store copy /backup/2026-01-31 /store team-a/ada/app
   node-mounts store copy /backup/2026-01-31 /store team-a/ada/app --repair`,
@@ -69,7 +70,7 @@ func (c *copyRun) run(ctx context.Context, from, to location) error {
 		return c.repairAll(ctx, selected)
 	}
 	_, err = c.copyAll(ctx, selected)
-	return errors.Join(err, from.checkComplete(ctx, c.selection))
+	return errors.Join(err, c.reportDuplicates(ctx, selected), from.checkComplete(ctx, c.selection))
 }
 
 // prepare checks both locations, sets their storages, and returns the selected directories.

@@ -159,7 +159,7 @@ func stateOf(d backup.Directory, r records.Record) string {
 		return "Recovered"
 	case r.Purged:
 		return "Purged"
-	case r.IsDeleted():
+	case r.IsDeleted(), r.SetAside:
 		return "Retained"
 	case r.IsOpen():
 		return "Locked"

@@ -132,6 +132,10 @@ type Facts struct {
 	MountPolicies Fetched[[]v1alpha1.MountPolicy]
 	MountBindings Fetched[[]metav1.PartialObjectMetadata]
 	Accounts      Fetched[[]Account]
+	// Workspaces are those of the served namespaces, and RetainedData those of the agents' namespaces. They are read only if
+	// there is a workspace controller.
+	Workspaces   Fetched[[]v1alpha1.Workspace]
+	RetainedData Fetched[[]v1alpha1.RetainedData]
 	// Automount is automountServiceAccountToken of each runtime account: true if unset, and nil if
 	// the account does not exist.
 	Automount map[Account]Fetched[*bool]

@@ -79,6 +79,10 @@ func Gather(ctx context.Context, c Cluster) Facts {
 		f.MountBindings = fetched(listCustom[metav1.PartialObjectMetadata](ctx, c.API, "mountbindings", f.checkedNamespaces()))
 		f.Accounts = c.accounts(ctx, f)
 	}
+	if f.hasWorkspaceController() {
+		f.Workspaces = fetched(listCustom[v1alpha1.Workspace](ctx, c.API, "workspaces", f.checkedNamespaces()))
+		f.RetainedData = fetched(listCustom[v1alpha1.RetainedData](ctx, c.API, "retaineddata", f.agentNamespaces()))
+	}
 	for _, a := range f.runtimeAccounts() {
 		f.Automount[a] = fetched(c.automount(ctx, a))
 	}

@@ -3,12 +3,19 @@ package verify_test
 import (
 	"errors"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 )
 
-const store = "Store for workspaces and snapshots"
+const (
+	store             = "Store for workspaces and snapshots"
+	deletedNamespaces = "Data of deleted namespaces"
+	duplicates        = "One directory for each workspace"
+)
 
 // addWorkspaceController gives the cluster a store on its shared volume.
 func addWorkspaceController(f *verify.Facts) {
@@ -49,5 +56,29 @@ func storeCases() map[string]testCase {
 		"a bucket that cannot fence":         {store, inBucket(unfenced, unfenced), verify.Fail, "cannot fence, so it is not used: it ignores the condition"},
 		"a store proxy that does not run":    {store, inBucket(errors.New("container not found"), nil), verify.Fail, "could not be checked: container not found"},
 		"a bucket that was not probed":       {store, all(inBucket(nil, nil), func(f *verify.Facts) { f.StoreProbes = nil }), verify.Skip, "no workspace controller is ready"},
+	}
+}
+
+func retainedCases() map[string]testCase {
+	retained := func(reason v1alpha1.RetainedReason) func(*verify.Facts) {
+		return func(f *verify.Facts) {
+			f.RetainedData.Value = append(f.RetainedData.Value, v1alpha1.RetainedData{Data: v1alpha1.RetainedDirectory{Namespace: "red", Reason: reason}})
+		}
+	}
+	reports := func(condition string) func(*verify.Facts) {
+		return func(f *verify.Facts) {
+			w := v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "app"}}
+			w.Status.Conditions = []metav1.Condition{{Type: condition, Reason: v1alpha1.ReasonDuplicateData, Message: "both IDs"}}
+			f.Workspaces.Value = []v1alpha1.Workspace{w}
+		}
+	}
+	denied := errors.New("forbidden")
+	return map[string]testCase{
+		"deleted namespaces":          {deletedNamespaces, all(retained(v1alpha1.RetainedNamespaceGone), retained(v1alpha1.RetainedOtherNamespace)), verify.Warn, "red (2 directories)"},
+		"another cluster's data":      {deletedNamespaces, retained(v1alpha1.RetainedOtherCluster), verify.OK, "none"},
+		"unlisted retained data":      {deletedNamespaces, func(f *verify.Facts) { f.RetainedData.Err = denied }, verify.Fail, "forbidden"},
+		"a second directory":          {duplicates, reports(v1alpha1.ConditionDuplicateData), verify.Warn, "red/app: both IDs"},
+		"a workspace awaits a choice": {duplicates, reports(v1alpha1.ConditionReady), verify.Warn, "red/app: both IDs"},
+		"unlisted workspaces":         {duplicates, func(f *verify.Facts) { f.Workspaces.Err = denied }, verify.Fail, "forbidden"},
 	}
 }

@@ -204,6 +204,18 @@ func storeChecks() []Check {
 				"See docs/operations/store-in-a-bucket.md.",
 			evaluate: checkStore,
 		},
+		{
+			Name:     "Data of deleted namespaces",
+			Impact:   "The workspaces and snapshots of a deleted namespace take space in the store until an administrator decides on them.",
+			Remedy:   "Create the namespace again and run `node-mounts retained allow NAMESPACE`, or erase its data with `node-mounts retained purge --deleted-namespace NAMESPACE`.",
+			evaluate: checkDeletedNamespaces,
+		},
+		{
+			Name:     "One directory for each workspace",
+			Impact:   "A workspace was created before its backup was restored, so its user does not see the restored files. Both directories are kept.",
+			Remedy:   "Choose one with `node-mounts retained choose ID -n NAMESPACE`: docs/reference/recovery.md#choose-between-two-directories.",
+			evaluate: checkDuplicates,
+		},
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 // retainedKeys indexes RetainedData by the name of the Workspace that can adopt it.
 func retainedKeys(o client.Object) []string {
-	if r := o.(*v1alpha1.RetainedData); r.IsInOwnNamespace() && r.Data.Workspace != nil {
+	if r := o.(*v1alpha1.RetainedData); r.IsInOwnNamespace() && r.Data.Workspace != nil && !r.Data.SetAside {
 		return []string{r.Data.Name}
 	}
 	return nil

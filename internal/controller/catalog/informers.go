@@ -25,7 +25,7 @@ type Informers struct {
 	Workspaces informers.Set
 	// Snapshots contains a *Summary of each MountSnapshot.
 	Snapshots informers.Set
-	// RetainedData contains the *v1alpha1.RetainedData of all namespaces, indexed by their store ID.
+	// RetainedData contains the *v1alpha1.RetainedData of all namespaces, indexed by their store ID and its prefix.
 	RetainedData informers.Set
 	// Pods contains the metadata of the Pods with the gateway label.
 	Pods informers.Set
@@ -89,7 +89,10 @@ func retainedDataResource() informers.Resource {
 		}
 		return retained, nil
 	}
-	watched.Index = func(o client.Object) []string { return []string{o.(*v1alpha1.RetainedData).Data.StoreID} }
+	watched.Index = func(o client.Object) []string {
+		id := o.(*v1alpha1.RetainedData).Data.StoreID
+		return []string{id, PrefixOf(id)}
+	}
 	return watched
 }
 
@@ -127,7 +130,8 @@ func (c *Catalog) NewQueue(name string, kind records.Kind) *workers.Queue {
 	return workers.NewQueue(name, userOf, c.Workspaces, c.Snapshots)
 }
 
-// Watch enqueues the objects of one kind when they change, and when a RetainedData changes that they may be waiting for.
+// Watch enqueues the objects of one kind when they change, and when a RetainedData changes that they may be waiting for
+// or have to report.
 func (c *Catalog) Watch(b *builder.Builder, q *workers.Queue, kind records.Kind) {
 	c.SetOf(kind).Watch(b, workers.Events(func(o client.Object, isInitial bool) {
 		if isInitial {
@@ -138,7 +142,9 @@ func (c *Catalog) Watch(b *builder.Builder, q *workers.Queue, kind records.Kind)
 	}))
 	c.RetainedData.Watch(b, q.Handler(func(o client.Object) []ctrl.Request {
 		data := o.(*v1alpha1.RetainedData).Data
-		if successor := c.Summary(kind, data.Namespace, data.Name); successor.MayAdopt {
+		successor := c.Summary(kind, data.Namespace, data.Name)
+		mayBeDuplicate := kind == records.KindWorkspace && data.Workspace != nil && successor.StoreID != ""
+		if successor.MayAdopt || mayBeDuplicate {
 			return []ctrl.Request{workers.RequestFor(successor)}
 		}
 		return nil

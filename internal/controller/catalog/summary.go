@@ -29,6 +29,9 @@ type Summary struct {
 	// LastCheck is the time of the last check of the stored data, or the zero time.
 	LastCheck time.Time
 
+	// SetAside are the IDs in a workspace's annotation v1alpha1.SetAsideAnnotation.
+	SetAside []string
+
 	// Writer and Node are the ID and the node of the writer that holds a workspace's lock.
 	Writer, Node string
 	// Workspace is the workspace that a snapshot in progress is being taken of.
@@ -56,6 +59,7 @@ func (s *Summary) DeepCopyObject() runtime.Object {
 	copied := *s
 	copied.PartialObjectMetadata = *s.DeepCopy()
 	copied.Conditions = slices.Clone(s.Conditions)
+	copied.SetAside = slices.Clone(s.SetAside)
 	return &copied
 }
 
@@ -107,6 +111,7 @@ func (s *Summary) describeWorkspace(w *v1alpha1.Workspace) {
 	s.ExpiresAt = IdleExpiry(w, records.Record{})
 	s.Writer, s.Node = w.Status.Writer, w.Status.NodeName
 	s.MayAdopt = !w.Prepared()
+	s.SetAside = v1alpha1.SetAsideIDs(w)
 	if w.Prepared() {
 		s.IsComplete = true
 		s.StoredBytes = w.StoredBytes()

@@ -299,7 +299,7 @@ func namespaceIsRestored(r *retaining) {
 	for _, id := range []string{old.Status.StoreID, oldSnapshot.Status.StoreID} {
 		r.eventually("the mark", func() error {
 			data := r.waitForRetained(releaseNamespace, team, id, v1alpha1.RetainedNamespaceGone).Data
-			if data.DeletedAt == nil || data.PurgeAt.Sub(data.DeletedAt.Time) != 7*24*time.Hour {
+			if data.DeletedAt == nil || data.PurgeAt != nil {
 				return fmt.Errorf("the RetainedData has %+v", data)
 			}
 			return nil
@@ -371,7 +371,7 @@ func foreignData(r *retaining) {
 	r.must(r.Get(r.Context(), client.ObjectKey{Name: namespace}, here))
 	r.setAnnotation(retained, v1alpha1.AdoptIntoAnnotation, here.UID)
 	r.setAnnotation(retained, v1alpha1.StoppedClusterAnnotation, retained.Data.Cluster)
-	r.waitForRetained(namespace, namespace, foreign.Status.StoreID, v1alpha1.RetainedDeleted) // and its time starts again
+	r.waitForRetained(namespace, namespace, foreign.Status.StoreID, v1alpha1.RetainedObjectMissing) // so its old mark purges nothing
 	r.expectAdopted(r.restore(foreign), foreign)
 
 	w := r.restore(damaged)

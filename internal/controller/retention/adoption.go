@@ -68,7 +68,7 @@ func (r *Reconciler) CheckIsOrphan(ctx context.Context, dir catalog.Directory) e
 // writer keeps its lock, so the final save of the earlier object's Pod still arrives. If the directory has changed since
 // it was read, the error is records.ErrConflict.
 func (r *Reconciler) Adopt(ctx context.Context, o client.Object, dir catalog.Directory, namespace catalog.NamespaceIdentity) (records.Record, error) {
-	if isAdopted := dir.BelongsTo(o) && dir.Head.DeletedAt.IsZero(); !isAdopted {
+	if isAdopted := dir.BelongsTo(o) && dir.Head.DeletedAt.IsZero() && !dir.Head.SetAside; !isAdopted {
 		if err := r.commitAdoption(ctx, o, &dir, namespace); err != nil {
 			return records.Record{}, err
 		}
@@ -86,6 +86,7 @@ func (r *Reconciler) commitAdoption(ctx context.Context, o client.Object, dir *c
 	head.Object.Adopted = true
 	head.AssignedAt = r.Clock.Now().UTC()
 	head.DeletedAt = time.Time{}
+	head.SetAside = false
 	// The mark that this removes may record the deletion of the adopter itself.
 	isGone, err := r.IsGone(ctx, dir.Namespace, head.Object)
 	if err != nil {

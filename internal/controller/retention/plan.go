@@ -38,6 +38,9 @@ type facts struct {
 	isInUse, objectExists bool
 	// isAwaited is true if an object waits to adopt the directory. After a purge, a workspace would start empty.
 	isAwaited bool
+	// isDuplicate is true if a Workspace with the directory's name and owner uses another directory. isRejected is true if
+	// that Workspace also asks to set this one aside, and may.
+	isDuplicate, isRejected bool
 	// mayBeOfOtherCluster is true if no readable record names a cluster, and another cluster stores data in the namespace.
 	mayBeOfOtherCluster bool
 	// deletion is that of the directory's object, or nil.
@@ -54,6 +57,7 @@ const (
 	noStep           step = iota
 	markDeleted           // start the retention
 	restartRetention      // for an object that waits, or for data from a backup
+	keepDuplicate         // end the retention, and record whether the directory is set aside
 	transfer              // give the directory to the present namespace
 	enterGeneration       // let a node save its changes in a store that has replaced another
 	refuseTransfer
@@ -86,6 +90,8 @@ func (f facts) nextStep() step {
 		return purge
 	case dir.State == catalog.Unreadable, !f.isOfThisCluster():
 		return noStep
+	case f.needsKeeping():
+		return keepDuplicate
 	case f.needsMark(): // before a purge, because an older mark may be from before a restore of the API server
 		return markDeleted
 	case f.isPurgeDue() && f.isNotShownYet():
@@ -141,10 +147,32 @@ func (f facts) transferStep(request *v1alpha1.RetainedData) step {
 	return refuseTransfer
 }
 
+// needsKeeping reports whether the head of a duplicate has yet to record that only a request may purge it. Otherwise an old
+// mark would take effect as soon as the Workspace is gone.
+func (f facts) needsKeeping() bool {
+	head := f.dir.Head
+	lacksRejection := f.isRejected && !head.SetAside
+	hasMark := f.isDuplicate && !head.DeletedAt.IsZero()
+	return hasMark || lacksRejection
+}
+
+// keptHead returns the record that keeps a duplicate.
+func (f facts) keptHead() records.Record {
+	head := f.dir.Head
+	head.DeletedAt = time.Time{}
+	head.SetAside = head.SetAside || f.isRejected
+	return head
+}
+
+// hasNamespace reports whether the directory's very namespace exists, and is not being deleted.
+func (f facts) hasNamespace() bool {
+	return f.namespace.IsActive() && f.namespace.Contains(f.dir.Head.Object)
+}
+
 // needsMark reports whether the head has yet to record a deletion. A directory that is purged at once needs no mark.
 func (f facts) needsMark() bool {
 	head := f.dir.Head
-	if f.deletion == nil || !head.DeletedAt.Before(f.deletion.seenAt) {
+	if f.deletion == nil || f.isDuplicate || !head.DeletedAt.Before(f.deletion.seenAt) {
 		return false
 	}
 	if f.wentWithCRD { // that starts no retention, but a mark from a restored backup must not cause a purge now
@@ -168,25 +196,25 @@ func (f facts) markedHead() records.Record {
 	head.DeletedAt = f.now
 	head.Object.ExpiresAt = f.expiryAtDeletion()
 	isDependent := head.Object.Kind == records.KindSnapshot && f.deletion.HasOwnerReference
-	wentWithNamespace := !f.namespace.IsActive() || !f.namespace.Contains(head.Object)
-	if isDependent && !wentWithNamespace {
+	if isDependent && f.hasNamespace() {
 		head.Object.ExpiresAt = earliest(head.Object.ExpiresAt, f.now.Add(DependentRetention))
 	}
 	return head
 }
 
-// transferredHead returns the record that gives the directory to the present namespace. The retention starts again, so
-// that there is time to adopt the data.
+// transferredHead returns the record that gives the directory to the present namespace. No retention runs afterwards,
+// because the data's user may not return for months.
 func (f facts) transferredHead() records.Record {
 	head := f.dir.Head
 	head.Object.NamespaceUID, head.Object.Cluster = f.namespace.UID, f.namespace.Cluster
-	if !head.DeletedAt.IsZero() {
-		head.DeletedAt = f.now
+	if !f.dir.IsDiscarded() {
+		head.DeletedAt = time.Time{}
 	}
 	return head
 }
 
-// purgeAt returns when the directory is purged without a request, or the zero time for never.
+// purgeAt returns when the directory is purged without a request, or the zero time for never. The retention does not apply
+// to a deleted namespace: one command deletes the work of all its users, who can then no longer see what is retained.
 func (f facts) purgeAt() time.Time {
 	head := f.dir.Head
 	switch {
@@ -194,7 +222,7 @@ func (f facts) purgeAt() time.Time {
 		return time.Time{}
 	case f.dir.IsDiscarded():
 		return head.DeletedAt
-	case head.DeletedAt.IsZero():
+	case head.DeletedAt.IsZero(), !f.hasNamespace():
 		return head.Object.ExpiresAt
 	}
 	return earliest(head.DeletedAt.Add(f.retention), head.Object.ExpiresAt)
@@ -219,7 +247,7 @@ func (f facts) isNotShownYet() bool {
 // object means deleting it, and the data must outlast the moment in which nothing waits.
 func (f facts) needsMoreTime() bool {
 	deletedAt := f.dir.Head.DeletedAt
-	isRetained := f.dir.State == catalog.Filled && !deletedAt.IsZero()
+	isRetained := f.dir.State == catalog.Filled && !deletedAt.IsZero() && f.hasNamespace()
 	isHalfOver := f.now.Sub(deletedAt) >= max(f.retention/2, SweepInterval)
 	return isRetained && isHalfOver && f.isAwaited
 }

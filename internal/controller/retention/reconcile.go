@@ -3,12 +3,14 @@ package retention
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	ctrl "sigs.k8s.io/controller-runtime"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -85,10 +87,19 @@ func (r *Reconciler) readFacts(ctx context.Context, req ctrl.Request, deleted *d
 	namesake := r.namesakeOf(f.dir)
 	f.isInUse = namesake.StoreID == f.dir.ID
 	f.isAwaited = namesake.MayAdopt && f.dir.Owner().Is(namesake.Owner.Access())
+	f.isDuplicate = usesOtherDirectory(namesake, f.dir)
+	f.isRejected = f.isDuplicate && f.hasNamespace() && slices.Contains(namesake.SetAside, f.dir.ID) &&
+		access.CheckRetainedPolicy(namesake.Name, f.dir.Owner(), namesake.Owner.Access()) == nil
 	if f.objectExists, err = r.objectExists(ctx, f); err != nil || f.objectExists || !f.isOfThisCluster() {
 		return f, err
 	}
 	return f, r.dropEndedForks(ctx, &f.dir)
+}
+
+// usesOtherDirectory reports whether namesake is a Workspace that would have adopted dir, had dir been in the store in time.
+func usesOtherDirectory(namesake *catalog.Summary, dir catalog.Directory) bool {
+	isAdoptable := dir.State == catalog.Filled && dir.Head.Object.Kind == records.KindWorkspace && !dir.IsDiscarded()
+	return isAdoptable && namesake.StoreID != "" && namesake.StoreID != dir.ID && dir.Owner().Is(namesake.Owner.Access())
 }
 
 func isFileName(name string) bool {
@@ -133,6 +144,9 @@ func (r *Reconciler) takeStep(ctx context.Context, f *facts) (err error) {
 		head := dir.Head
 		head.DeletedAt = f.now
 		err = r.commit(ctx, dir, head, "extending the retention")
+	case keepDuplicate:
+		r.Audit(dir.AuditRecord(audit.RetainData))
+		err = r.commit(ctx, dir, f.keptHead(), "keeping the duplicate")
 	case transfer:
 		r.Audit(dir.AuditRecord(audit.AllowAdoption))
 		err = r.commit(ctx, dir, f.transferredHead(), "allowing the adoption")

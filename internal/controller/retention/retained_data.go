@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"k8s.io/apimachinery/pkg/api/equality"
 	"k8s.io/apimachinery/pkg/types"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -14,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 // A RetainedData is derived from the store, and only its annotations are input. They count only on the RetainedData that
@@ -51,6 +53,36 @@ func (r *Reconciler) retainedDataAbout(subject string, find func(namespace strin
 // retainedDataOf returns the RetainedData that claim to show a directory.
 func (r *Reconciler) retainedDataOf(req ctrl.Request) []*v1alpha1.RetainedData {
 	return r.retainedDataAbout(req.Namespace, func(namespace string) []any { return r.RetainedData.Find(namespace, req.Name) })
+}
+
+// DuplicatesOf returns the other directories for the name and the owner of a workspace, sorted by their IDs. It reads only
+// the informers, so it lacks a directory that was restored since the last sweep.
+func (r *Reconciler) DuplicatesOf(w *v1alpha1.Workspace) (all []v1alpha1.RetainedDirectory) {
+	prefix := catalog.IDPrefix(records.KindWorkspace, w.Name)
+	for _, retained := range r.retainedDataAbout(w.Namespace, func(namespace string) []any { return r.RetainedData.Find(namespace, prefix) }) {
+		if retained.Data.Duplicates(w) && !v1alpha1.PurgeRequested(retained) {
+			all = append(all, retained.Data)
+		}
+	}
+	slices.SortFunc(all, func(a, b v1alpha1.RetainedDirectory) int { return cmp.Compare(a.StoreID, b.StoreID) })
+	return all
+}
+
+// CollectMetrics counts the retained directories by their reasons.
+func (r *Reconciler) CollectMetrics(out chan<- prometheus.Metric) {
+	if !r.RetainedData.AllSynced() {
+		return
+	}
+	info := telemetry.RetainedMetric()
+	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: info.Name, Help: info.Help}, info.Labels)
+	gauge.WithLabelValues(string(v1alpha1.RetainedNamespaceGone)) // a 0 shows that the alert has its input
+	for _, o := range r.RetainedData.List() {
+		retained := o.(*v1alpha1.RetainedData)
+		if retained.Namespace == r.ReleaseNamespace || r.Serves(retained.Namespace) { // the others are another release's
+			gauge.WithLabelValues(string(retained.Data.Reason)).Inc()
+		}
+	}
+	gauge.Collect(out)
 }
 
 // isSharedWithOtherCluster reports whether another cluster is known to store data in a namespace of the store.
@@ -99,6 +131,7 @@ func describe(dir catalog.Directory) v1alpha1.RetainedDirectory {
 		Namespace: dir.Namespace, NamespaceUID: types.UID(stored.NamespaceUID), Name: cmp.Or(stored.Name, unknown), StoreID: dir.ID,
 		Owner: dir.Owner(), Bytes: dir.Bytes, Reason: v1alpha1.RetainedDeleted, DeletedAt: catalog.OptionalTime(dir.Head.DeletedAt),
 	}
+	data.SetAside = dir.Head.SetAside
 	data.Forks = catalog.ForkNames(dir.Head)
 	data.Owner.Policy = cmp.Or(data.Owner.Policy, unknown)
 	if data.DeletedAt == nil {

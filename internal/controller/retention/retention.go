@@ -3,6 +3,7 @@
 //
 //   - An orphan is marked when a watch reports the deletion of its object (deletions.go), and is purged after the
 //     retention (plan.go, purge.go). If the controller misses the deletion, the orphan is kept until a user purges it.
+//     So is one whose namespace is deleted, and one whose Workspace uses another directory.
 //   - A new object with the same name and owner adopts the orphan, in place of getting a new directory (adoption.go).
 //   - A RetainedData shows each orphan, and takes the requests for it (retained_data.go).
 //

@@ -28,7 +28,7 @@ func testGenerations(t *testing.T, api client.WithWatch) {
 		"a forged base snapshot is not linked":                forgedBaseIsNotLinked,
 		"a fork needs its pin":                                forkNeedsRestoredPin,
 		"retained data admits the nodes too":                  retainedDataEntersGeneration,
-		"purged data does not displace its successor":         successorIsAdopted,
+		"purged data does not displace its successor":         successorIsNotDisplaced,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
@@ -264,7 +264,7 @@ func retainedDataEntersGeneration(f *workspaces) {
 }
 
 // A day's backup keeps what was purged on that day, beside the next workspace of that name.
-func successorIsAdopted(f *workspaces) {
+func successorIsNotDisplaced(f *workspaces) {
 	purged := f.filled("16Mi")
 	restorePurged := f.backUp(purged)
 	f.deleteWithPurge(purged)
@@ -283,5 +283,9 @@ func successorIsAdopted(f *workspaces) {
 	p := f.process()
 	p.requested = []string{successor.Status.StoreID, purged.Status.StoreID}
 	f.must(p.reconcileRequested())
-	f.expectAdopted(f.recreate(successor), successor)
+	w := f.recreate(successor)
+	f.expectCondition(w, ready, v1alpha1.ReasonDuplicateData, successor.Status.StoreID)
+	w.Annotations = successor.Annotations // as in a backup of the object
+	f.must(f.api.Update(f.Context(), w))
+	f.expectAdopted(w, successor)
 }

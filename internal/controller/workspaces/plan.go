@@ -127,7 +127,8 @@ func (p *planner) ownsHead() bool { return p.head.Object.UID == string(p.w.UID) 
 
 // planOwnership makes the head name this object, and record the parts of its spec that can change.
 func (p *planner) planOwnership() {
-	isWronglyMarked := !p.head.DeletedAt.IsZero() && p.w.DeletionTimestamp == nil
+	isMarked := !p.head.DeletedAt.IsZero() || p.head.SetAside
+	isWronglyMarked := isMarked && p.w.DeletionTimestamp == nil
 	p.record = withSettings(p.head, p.w)
 	switch {
 	case !p.ownsHead(), isWronglyMarked:

@@ -158,7 +158,12 @@ func (r *reconciler) prepare(ctx context.Context, w *v1alpha1.Workspace) (record
 	if err != nil {
 		return records.Record{}, err
 	}
-	if dir, isRetained := findRetained(w, all, allowed.namespace); isRetained {
+	retained := findRetained(w, all, allowed.namespace)
+	if len(retained) > 1 {
+		return records.Record{}, r.awaitChoice(w, retained)
+	}
+	if len(retained) == 1 {
+		dir := retained[0]
 		head, err := r.adopt(ctx, w, dir, allowed)
 		if catalog.HasReason(err, v1alpha1.ReasonRetainedDataConflict) {
 			r.RequestRetention(dir.Namespace, dir.ID) // a purge needs its RetainedData
@@ -190,24 +195,33 @@ func isOfPredecessor(w *v1alpha1.Workspace, dir catalog.Directory) bool {
 	return !dir.BelongsTo(w) && dir.Head.Object.Name == w.Name && dir.Owner().Is(w.Spec.Access)
 }
 
-// findRetained returns the directory that an unprepared workspace must continue, or false if it may start from its base.
-func findRetained(w *v1alpha1.Workspace, all []catalog.Directory, namespace catalog.NamespaceIdentity) (catalog.Directory, bool) {
-	var filled []catalog.Directory
+// findRetained returns the directory that an unprepared workspace must continue, or none if it may start from its base.
+// If it returns several, one of them has to be chosen.
+func findRetained(w *v1alpha1.Workspace, all []catalog.Directory, namespace catalog.NamespaceIdentity) []catalog.Directory {
+	var named, inNamespace, elsewhere []catalog.Directory
 	for _, dir := range all {
 		switch {
 		case dir.State == catalog.Unreadable: // nothing proves that it is another owner's
-			return dir, true
+			return []catalog.Directory{dir}
 		case dir.State == catalog.Filled && dir.BelongsTo(w): // the status was not written, or is from a backup
-			return dir, true
-		case dir.State == catalog.Filled && isOfPredecessor(w, dir) && !dir.IsDiscarded():
-			filled = append(filled, dir)
+			return []catalog.Directory{dir}
+		case dir.State != catalog.Filled, !isOfPredecessor(w, dir), dir.IsDiscarded():
+		case dir.ID == w.Annotations[v1alpha1.StoreIDAnnotation] && namespace.Contains(dir.Head.Object):
+			named = append(named, dir)
+		case dir.Head.SetAside:
+		case namespace.Contains(dir.Head.Object):
+			inNamespace = append(inNamespace, dir)
+		default:
+			elsewhere = append(elsewhere, dir)
 		}
 	}
-	if len(filled) == 0 {
-		return catalog.Directory{}, false
+	switch {
+	case len(named) > 0:
+		return named
+	case len(inNamespace) > 0:
+		return inNamespace
 	}
-	inNamespace := slices.IndexFunc(filled, func(dir catalog.Directory) bool { return namespace.Contains(dir.Head.Object) })
-	return filled[max(inNamespace, 0)], true
+	return elsewhere[:min(len(elsewhere), 1)] // which waits for an administrator's permission
 }
 
 // purgeIfEmptyPredecessor purges the directory of an earlier workspace that contains no data. A Pod may still be granted

@@ -68,6 +68,7 @@ func (r *reconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Resu
 	if err != nil {
 		return workers.Result(0, err)
 	}
+	r.reportDuplicates(w)
 	for _, ended := range endedRequests(w, before) {
 		r.Audit(ended)
 	}

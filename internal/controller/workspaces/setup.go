@@ -69,6 +69,10 @@ func SetupWithManager(mgr ctrl.Manager, c *catalog.Catalog, cfg Config) (err err
 		return fmt.Errorf("registering the metrics of the workspaces: %w", err)
 	}
 
+	if err := cfg.Metrics.Register(prometheus.CollectorFunc(cfg.Retention.CollectMetrics)); err != nil {
+		return fmt.Errorf("registering the metrics of the retained data: %w", err)
+	}
+
 	q := c.NewQueue("workspaces", records.KindWorkspace)
 	r.scheduleExpiry = q.AddSoon
 	c.RequestWorkspace = q.Add

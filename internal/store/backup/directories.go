@@ -39,6 +39,26 @@ func (d Directory) String() string { return d.In(nil).Dir }
 // Directories returns the directories of a store, sorted, each followed by its recovered changes. It includes those
 // without a record, whose Head is fs.ErrNotExist.
 func Directories(ctx context.Context, store storage.Storage) ([]Directory, error) {
+	enclosing, err := Enclosing(ctx, store)
+	if err != nil {
+		return nil, err
+	}
+	findWriters := func(ctx context.Context, d Directory) ([]string, error) { return d.In(store).RecoveredWriters(ctx) }
+	var all []Directory
+	for d, writers := range Each(ctx, enclosing, findWriters) {
+		if writers.Err != nil {
+			return nil, writers.Err
+		}
+		all = append(all, d)
+		for _, writer := range writers.Value {
+			all = append(all, Directory{Namespace: d.Namespace, ID: d.ID, Recovered: writer})
+		}
+	}
+	return all, nil
+}
+
+// Enclosing returns the directories of a store, sorted, without their recovered changes.
+func Enclosing(ctx context.Context, store storage.Storage) ([]Directory, error) {
 	namespaces, err := subdirectories(ctx, store, ".")
 	if err != nil {
 		return nil, err
@@ -53,18 +73,7 @@ func Directories(ctx context.Context, store storage.Storage) ([]Directory, error
 			enclosing = append(enclosing, Directory{Namespace: namespace, ID: id})
 		}
 	}
-	findWriters := func(ctx context.Context, d Directory) ([]string, error) { return d.In(store).RecoveredWriters(ctx) }
-	var all []Directory
-	for d, writers := range Each(ctx, enclosing, findWriters) {
-		if writers.Err != nil {
-			return nil, writers.Err
-		}
-		all = append(all, d)
-		for _, writer := range writers.Value {
-			all = append(all, Directory{Namespace: d.Namespace, ID: d.ID, Recovered: writer})
-		}
-	}
-	return all, nil
+	return enclosing, nil
 }
 
 // HasRecord reports whether any directory of a store has a record. It stops at the first.

@@ -26,6 +26,8 @@ type Record struct {
 	AssignedAt time.Time `json:"assigned_at,omitzero"`
 	// DeletedAt is set while the directory is retained after the deletion of its object.
 	DeletedAt time.Time `json:"deleted_at,omitzero"`
+	// SetAside is set on a workspace's directory without an object, if another one of its name and owner was chosen.
+	SetAside bool `json:"set_aside,omitempty"`
 	// Purged makes the record a tombstone, which has no successor. Only that lets a node drop unsaved changes.
 	Purged bool `json:"purged,omitempty"`
 	// KeepTombstone is set if a node may still have changes. The tombstone then stays for ever.

@@ -156,6 +156,7 @@ _REMEDIES = REMEDIES | {
     "Unmounting": "Repeat the call to keep waiting, or pass a longer timeout=. workspace() shows if a save fails.",
     "WorkspaceNotFound": "Correct the name or user=, or create it: mount() a Workspace(...) with a base or a size=.",
     "WorkspaceConflict": "Omit the base to continue it, pass another name, or call delete_workspace() first.",
+    "DuplicateData": "Ask an administrator to choose one of the directories with `node-mounts retained choose`.",
     "RetainedDataConflict": "To get the files back, pass the base that retained() shows, under their policy. Or pass"
     " another name, or call purge() first.",
     "WorkspaceNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",

@@ -265,8 +265,8 @@ def pinned_numbers(o: Json) -> tuple[int, ...]:
 
 
 def warn_of_problems(o: Json, prefix: str = "") -> None:
-    """Warns of failing saves, lost changes, damage and omitted files in the status of a Workspace or a MountBinding."""
-    for kind, status in (("Saved", "False"), ("ChangesLost", "True"), ("Damaged", "True")):
+    """Warns of the problems in the status of a Workspace or a MountBinding, such as failing saves."""
+    for kind, status in (("Saved", "False"), ("ChangesLost", "True"), ("Damaged", "True"), ("DuplicateData", "True")):
         if condition := find_condition(o, kind, status):
             problem = mount_error(condition["reason"], prefix + condition["message"])
             warnings.warn(WorkspaceWarning(problem), stacklevel=1)

@@ -293,6 +293,31 @@ tests:
               summary: 1 workspaces have stored data that cannot be read
               description: Keep the backups of the store, and the nodes that have those workspaces.
               runbook_url: https://books.example.org/NodeMountWorkspaceDamaged.md
+  - name: data that waits for an administrator fires, and ordinary retained data does not
+    interval: 1m
+    input_series:
+      - {series: 'node_mounts_retained_directories{instance="a", reason="Deleted"}', values: 9x30}
+      - {series: 'node_mounts_retained_directories{instance="a", reason="NamespaceGone"}', values: 0x5 2x25}
+      - {series: 'node_mounts_workspaces{instance="a", condition="DuplicateData", reason="DuplicateData"}', values: _x5 1x25}
+    alert_rule_test:
+      - {eval_time: 18m, alertname: NodeMountNamespaceDataRetained, exp_alerts: []}
+      - eval_time: 25m
+        alertname: NodeMountNamespaceDataRetained
+        exp_alerts:
+          - exp_labels: {severity: warning, reason: NamespaceGone}
+            exp_annotations:
+              summary: 2 workspaces and snapshots of deleted namespaces are retained
+              description: They stay in the store until an administrator restores or purges them.
+              runbook_url: https://books.example.org/NodeMountNamespaceDataRetained.md
+      - {eval_time: 3m, alertname: NodeMountWorkspaceDuplicated, exp_alerts: []}
+      - eval_time: 7m
+        alertname: NodeMountWorkspaceDuplicated
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Workspaces have two directories in the store
+              description: They were created before their backup was restored, so their users do not see the restored files.
+              runbook_url: https://books.example.org/NodeMountWorkspaceDuplicated.md
   - name: unsaved workspaces and lost changes fire once for all replicas
     interval: 1m
     input_series:
