@@ -20,7 +20,7 @@ func TestAnUploadThatIsCorruptedInTransitIsSentAgain(t *testing.T) {
 			s, f := startFakeS3(t)
 			m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), streamCache, cacheDir(t))
 			before := f.completedUploads() // of the probe
-			var corrupted sync.Map // by URL
+			var corrupted sync.Map         // by URL
 			f.intercept(func(w http.ResponseWriter, r *http.Request) {
 				body, _ := io.ReadAll(r.Body)
 				if r.Method == http.MethodPut && len(body) > 0 {
