@@ -145,8 +145,6 @@ def test_the_tools_work_and_the_end_of_a_run_ends_no_process(replica, other, ada
 
 
 def test_what_cannot_work_is_refused(replica, other):
-    output(other, "ln -s ../keys/API_KEY key; mkdir directory")
-
     async def work(client):
         secret = File(content=b"secret", ephemeral=True)
         for cause, options in {
@@ -159,13 +157,22 @@ def test_what_cannot_work_is_refused(replica, other):
         async with await client.create(manifest=Manifest(root="/home/app/")) as session:
             with pytest.raises(WorkspaceReadNotFoundError):
                 await session.read(Path("new/token"))
-            for path in ("key", "directory"):
-                with pytest.raises(WorkspaceArchiveReadError):
-                    await session.read(Path(path))
 
     replica(work)
     with pytest.raises(InvalidArgumentError, match="no AsyncSandbox"):
         NodeMountsSandboxClient(other)
+
+
+@pytest.mark.parametrize("command", ["ln -s ../keys/API_KEY", "mkdir"])
+def test_a_session_reads_neither_a_key_nor_a_directory(replica, other, command):
+    output(other, f"{command} path")
+
+    async def work(client):
+        async with await client.create() as session:
+            with pytest.raises(WorkspaceArchiveReadError):
+                await session.read(Path("path"))
+
+    replica(work)
 
 
 def test_the_pages_example_runs(replica, other, ada):
