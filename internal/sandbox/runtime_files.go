@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -17,8 +18,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// This file makes the SDK's calls for files agree with the commands of a root. sandboxd is confined to rootfs.BindDir, where
-// an absolute symlink leads outside, and it does not run as the image's USER. That confinement alone protects the keys.
+// This file makes the SDK's calls for files agree with commands. sandboxd appends any path to the directory to which it is
+// confined, even an absolute one, and replaces a symlink whose target is missing. In a root, that directory is rootfs.BindDir,
+// where an absolute symlink leads outside, and sandboxd does not run as the image's USER. Its confinement alone protects the
+// keys, because a path can change after the plan.
 
 // filesCall is a call for files that the client is about to make.
 type filesCall struct {
@@ -28,7 +31,7 @@ type filesCall struct {
 
 // filesPlan instructs the client.
 type filesPlan struct {
-	// Paths replace those of the call.
+	// Paths are absolute, and replace those of the call.
 	Paths []string `json:"paths"`
 	// Chown are the arguments of the `runtime chown` that must follow if the call creates its last path.
 	Chown []string `json:"chown,omitempty"`
@@ -37,34 +40,66 @@ type filesPlan struct {
 }
 
 // planInRoot is for a call whose workdir is the root. Relative paths start from dir.
-func (c filesCall) planInRoot(dir string, creator account) (plan filesPlan, _ error) {
+func (c filesCall) planInRoot(dir string, creator account) (filesPlan, error) {
 	table, err := mnt.ReadMountinfo("/proc/self/mountinfo")
 	if err != nil {
-		return plan, fmt.Errorf("read the mount table: %w", err)
+		return filesPlan{}, fmt.Errorf("read the mount table: %w", err)
 	}
-	for _, path := range c.paths {
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(dir, path)
-		}
-		resolved, top := resolve(filepath.Clean(path), c.noFollow)
+	plan, err := c.plan("/", dir, creator)
+	if err != nil {
+		return filesPlan{}, err
+	}
+	for _, path := range plan.Paths {
 		covers := func(m mnt.Mount) bool {
-			return m.Point != "/" && m.Point != rootfs.GatewayParent && mnt.Within(m.Point, resolved)
+			return m.Point != "/" && m.Point != rootfs.GatewayParent && mnt.Within(m.Point, path)
 		}
 		if slices.ContainsFunc(table, covers) { // sandboxd would use what that mount hides from commands
-			return plan, cmdline.Usage(fmt.Errorf("%s is outside the root's filesystem", resolved), "for /run, /etc/hosts and other mounts, use a command")
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q is outside the root's filesystem", path), "for /run, /etc/hosts and other mounts, use a command")
+		}
+	}
+	return plan, nil
+}
+
+// planInWorkdir is for a call whose workdir is another mount, at dir.
+func (c filesCall) planInWorkdir(dir string, creator account) (filesPlan, error) {
+	dir, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return filesPlan{}, err
+	}
+	return c.plan(dir, dir, creator)
+}
+
+// plan resolves the paths as a command in dir would, and refuses those that lead outside workdir.
+func (c filesCall) plan(workdir, dir string, creator account) (filesPlan, error) {
+	var plan filesPlan
+	for _, path := range c.paths {
+		absolute := path
+		if !filepath.IsAbs(path) {
+			absolute = dir + "/" + path // Join would apply ".." before the symlinks
+		}
+		var r resolver
+		resolved, top := r.resolve(absolute, c.noFollow)
+		switch {
+		case r.symlinks > maxSymlinks:
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q has too many levels of symlinks", path), "delete the symlink that loops")
+		case !utf8.ValidString(resolved): // JSON would turn it into another name
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q leads to a name that is not UTF-8", path), "use a command")
+		case !mnt.Within(workdir, resolved):
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q leads to %q, which is outside the workdir %s", path, resolved, workdir),
+				"pass a path in the workdir, or use a command")
+		case len(plan.Paths) > 0 && strings.HasSuffix(path, "/") && !isDir(plan.Paths[0]): // sandboxd would drop the slash
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("the destination %q names a directory", path), "add the file's name to it")
 		}
 		plan.Paths = append(plan.Paths, resolved)
-		plan.Chown = chownArguments("/", top, creator)
+		plan.Chown = chownArguments(workdir, top, creator)
 		plan.Mode = modeOf(resolved)
 	}
 	return plan, nil
 }
 
-// planInWorkdir is for a call whose workdir is another mount, at dir. sandboxd resolves its paths correctly.
-func (c filesCall) planInWorkdir(dir string, creator account) filesPlan {
-	last := c.paths[len(c.paths)-1]
-	resolved, top := resolve(filepath.Join(dir, strings.TrimPrefix(last, dir+"/")), c.noFollow)
-	return filesPlan{Paths: c.paths, Chown: chownArguments(dir, top, creator), Mode: modeOf(resolved)}
+func isDir(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.IsDir()
 }
 
 // modeOf returns filesPlan.Mode.
@@ -76,21 +111,36 @@ func modeOf(path string) string {
 	return fmt.Sprintf("%04o", info.Mode().Perm())
 }
 
-// resolve returns an absolute path without symlinks, as far as it exists. top is its first missing directory, or else the
-// same path.
-func resolve(path string, noFollow bool) (resolved, top string) {
-	if path == "/" {
-		return path, path
+// maxSymlinks is the limit of path_resolution(7).
+const maxSymlinks = 40
+
+// resolver resolves one path. Unlike filepath.EvalSymlinks, it also follows a symlink whose target is missing, as a write does.
+type resolver struct {
+	symlinks int // that it has met; above maxSymlinks, its result is meaningless
+}
+
+// resolve returns an absolute path without symlinks. top is its first missing directory, or else the same path.
+func (r *resolver) resolve(path string, noFollow bool) (resolved, top string) {
+	dir, name := filepath.Split(strings.TrimRight(path, "/"))
+	if name == "" {
+		return "/", "/"
 	}
-	if target, err := filepath.EvalSymlinks(path); err == nil && !noFollow {
-		return target, target
-	}
-	parent, top := resolve(filepath.Dir(path), false)
-	resolved = filepath.Join(parent, filepath.Base(path))
+	parent, top := r.resolve(dir, false)
+	resolved = filepath.Join(parent, name)
 	if _, err := os.Lstat(parent); err != nil {
 		return resolved, top
 	}
-	return resolved, resolved
+	target, err := os.Readlink(resolved)
+	if err != nil || noFollow {
+		return resolved, resolved
+	}
+	if r.symlinks++; r.symlinks > maxSymlinks {
+		return resolved, resolved
+	}
+	if !filepath.IsAbs(target) {
+		target = parent + "/" + target
+	}
+	return r.resolve(target, false)
 }
 
 // chownArguments returns filesPlan.Chown. A new file is for its creator, and one that sandboxd replaces keeps its owner.

@@ -60,7 +60,7 @@ sandboxd must start it directly, without run.`,
 }
 
 func reportUsers(dir string, stop bool, grace time.Duration) (pauseReport, error) {
-	dir, _ = resolve(dir, true) // /proc shows paths without symlinks
+	dir, _ = new(resolver).resolve(dir, true) // /proc shows paths without symlinks
 	users, err := findUsers(dir, nil)
 	if err != nil || !stop {
 		return pauseReport{Running: users.sorted()}, err

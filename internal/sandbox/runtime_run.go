@@ -33,6 +33,8 @@ const (
 	maxVariable = 128 << 10
 )
 
+var errTimedOut = errors.New("the command has timed out")
+
 // runtimeCommand is one command of sandboxd.
 type runtimeCommand struct {
 	volume, stateDir string
@@ -46,6 +48,7 @@ type runtimeCommand struct {
 	marker           string // shows the client that the command has not run, and may be sent again
 	wait             time.Duration
 	truncate         bool
+	monitor          monitor
 	lock             *os.File // of lockCommands
 	stdout, stderr   io.Writer
 }
@@ -103,6 +106,9 @@ is the workdir, it starts in that image's WORKDIR.`,
 
 // run runs a script in a shell. An empty script only prepares for a call for files.
 func (c runtimeCommand) run(ctx context.Context, script string) (err error) {
+	if c.monitor, err = takeMonitor(); err != nil {
+		return err
+	}
 	waitCtx, cancel := context.WithTimeout(ctx, c.wait)
 	defer cancel()
 	if c.lock, err = lockCommands(waitCtx, c.stateDir, unix.LOCK_SH); err != nil {
@@ -131,7 +137,7 @@ func (c runtimeCommand) run(ctx context.Context, script string) (err error) {
 		return err
 	}
 	if script == "" {
-		return json.NewEncoder(c.stdout).Encode(c.files.planInWorkdir(dir, as))
+		return c.printFilesPlan(c.files.planInWorkdir(dir, as))
 	}
 	return c.exec(ctx, script, dir, as, status)
 }
@@ -150,31 +156,34 @@ func (c runtimeCommand) runInRoot(ctx context.Context, script, dir string, statu
 	switch {
 	case err != nil:
 		return err
+	case script == "" && c.workdir == rootfs.Target:
+		return c.printFilesPlan(c.files.planInRoot(r.workingDir(), as))
 	case script == "":
-		return c.printFilesPlan(r, dir, as)
+		return c.printFilesPlan(c.files.planInWorkdir(dir, as))
 	case c.workdir == rootfs.Target:
 		dir = r.startDir(c.stderr)
 	}
 	return c.exec(ctx, script, dir, as, status)
 }
 
-func (c runtimeCommand) printFilesPlan(r root, dir string, creator account) error {
-	if c.workdir != rootfs.Target {
-		return json.NewEncoder(c.stdout).Encode(c.files.planInWorkdir(dir, creator))
-	}
-	plan, err := c.files.planInRoot(r.workingDir(), creator)
+func (c runtimeCommand) printFilesPlan(plan filesPlan, err error) error {
 	if err != nil {
 		return err
 	}
 	return json.NewEncoder(c.stdout).Encode(plan)
 }
 
+// dirOf returns the directory that contains the files of a mount, and no others.
+func (c runtimeCommand) dirOf(target string) string {
+	if target == rootfs.Target && isRootContainer() {
+		return rootfs.BindDir
+	}
+	return filepath.Join(c.volume, target)
+}
+
 // prepareWorkdir confines sandboxd's files to the workdir, and returns its path.
 func (c runtimeCommand) prepareWorkdir() (dir string, err error) {
-	dir = filepath.Join(c.volume, c.workdir)
-	if c.workdir == rootfs.Target && isRootContainer() {
-		dir = rootfs.BindDir
-	}
+	dir = c.dirOf(c.workdir)
 	if c.workdir == "" {
 		if dir, err = c.scratchDir("work"); err != nil {
 			return "", err
@@ -208,10 +217,25 @@ func (c runtimeCommand) exec(ctx context.Context, script, dir string, as account
 	if err := enter(dir, as); err != nil {
 		return err
 	}
-	return c.relayOutput(ctx, shell)
+	return c.runMonitored(ctx, shell)
 }
 
-// relayOutput runs the shell with pipes of its own (see runtime_output.go), and returns its exitStatus.
+// runMonitored runs the shell, appends the report that the client has asked for, and returns the shell's exitStatus.
+func (c runtimeCommand) runMonitored(ctx context.Context, shell *exec.Cmd) error {
+	stopSampling := c.monitor.sampleSpace(c.dirOf)
+	result := c.relayOutput(ctx, shell)
+	report := commandReport{TimedOut: errors.Is(result, errTimedOut), Full: stopSampling()}
+	if err := report.print(c.stderr, c.marker); err != nil {
+		result = fmt.Errorf("report on the command: %w", err)
+	}
+	if report.TimedOut {
+		// This is the last step, because this process leads the command's group, and ends with it.
+		return errors.Join(result, unix.Kill(-os.Getpid(), unix.SIGKILL))
+	}
+	return result
+}
+
+// relayOutput runs the shell with pipes of its own (see runtime_output.go), and returns the result of runShell.
 func (c runtimeCommand) relayOutput(ctx context.Context, shell *exec.Cmd) error {
 	var written atomic.Int64
 	var relays []relay
@@ -236,7 +260,7 @@ func (c runtimeCommand) relayOutput(ctx context.Context, shell *exec.Cmd) error 
 }
 
 // runShell leaves the shell in this process group, to which sandboxd sends its signals. This process survives them,
-// except for SIGKILL.
+// except for SIGKILL. It returns the shell's exitStatus, or errTimedOut.
 func (c runtimeCommand) runShell(ctx context.Context, shell *exec.Cmd) error {
 	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGQUIT) // ctx receives SIGINT and SIGTERM
 	if ctx.Err() != nil {
@@ -249,13 +273,25 @@ func (c runtimeCommand) runShell(ctx context.Context, shell *exec.Cmd) error {
 	if err := errors.Join(os.Chdir(c.stateDir), c.lock.Close()); err != nil {
 		return err
 	}
-	state, err := shell.Process.Wait()
-	if err != nil {
-		return err
+	exited := make(chan error, 1)
+	go func() { exited <- waitFor(shell.Process) }()
+	var result error
+	select {
+	case result = <-exited:
+	case <-c.monitor.timer():
+		result = errors.Join(errTimedOut, shell.Process.Kill())
 	}
 	// After `chmod -x .` or `rm -rf /run/*`, sandboxd could start no further command.
 	if unix.Access(filesLinkName, unix.X_OK) != nil {
 		_, _ = c.prepareWorkdir() // if the repair fails, the next command reports the cause
+	}
+	return result
+}
+
+func waitFor(process *os.Process) error {
+	state, err := process.Wait()
+	if err != nil {
+		return err
 	}
 	return exitError(state.Sys().(syscall.WaitStatus))
 }

@@ -9,11 +9,14 @@ import (
 	"encoding/hex"
 	"encoding/pem"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
@@ -121,4 +124,27 @@ func TestACommandOfTheRuntimeGetsTheMountsAndTheKeysOfItsMoment(t *testing.T) {
 	if root, err := os.Readlink(state + "/workdir"); root != volume+"/ada" {
 		t.Errorf("the root of sandboxd is %q, %v", root, err)
 	}
+}
+
+func TestACommandIsFollowedByItsTimeoutAndItsFullCopies(t *testing.T) {
+	volume, state := volumeWith(t, statusfile.Status{Mounted: []string{"app"}}), t.TempDir()
+	must(t, os.Mkdir(volume+"/app", 0o755))
+	must(t, unix.Mount("test", volume+"/app", "tmpfs", 0, "size=8m"))
+	run := func(script, monitor string) process {
+		env := []string{"NODE_MOUNTS_VOLUME=" + volume, "NODE_MOUNTS_STATE_DIR=" + state, "NODE_MOUNTS_COMMAND=" + script, "NODE_MOUNTS_MONITOR=" + monitor}
+		return startProcess(t, volume, env, "runtime", "run", "--workdir=app", "--marker=7f", "--truncate")
+	}
+	const monitor = `{"timeoutSeconds": 1000, "copies": ["app"]}`
+	run(`echo "<${NODE_MOUNTS_MONITOR-unset}>"`, monitor).exits(0, "<unset>")
+	run("cat /dev/zero >large; exit 3", monitor).exits(3, "No space left on device\n"+`7f{"full":["app"]}`)
+
+	// A client that has not asked gets no report.
+	unmonitored := run("true", "")
+	if output, err := io.ReadAll(unmonitored.output); len(output) > 0 || err != nil {
+		t.Errorf("the output is %q, %v", output, err)
+	}
+	unmonitored.exits(0, "")
+
+	const killed = -1
+	run("sleep 1000 & sleep 1000", `{"timeoutSeconds": 0.1}`).exits(killed, `7f{"timedOut":true}`)
 }

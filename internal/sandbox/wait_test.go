@@ -29,6 +29,7 @@ func startProcess(t *testing.T, volume string, env []string, args ...string) pro
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", append([]string{"--volume", volume}, args...)...)
 	cmd.Args[0], cmd.Env, cmd.Dir = program, append(env, "PATH="+os.Getenv("PATH")), "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as sandboxd starts its commands
 	output, err := cmd.StdoutPipe()
 	must(t, err)
 	cmd.Stderr = cmd.Stdout
