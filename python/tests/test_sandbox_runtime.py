@@ -35,6 +35,9 @@ class FakeSession:
     async def wake(self) -> None:
         pass
 
+    async def name_takeover(self, error: BaseException) -> None:
+        pass
+
     async def load(self, timeout: float) -> list[Any]:
         return []
 

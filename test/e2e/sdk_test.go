@@ -2,6 +2,8 @@ package e2e_test
 
 import (
 	"crypto/rand"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -113,7 +115,8 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	w := newRootWorld(t)
 	t.Run("runc", func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants", "",
-			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request")
+			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request",
+			"test_defaults.py -k 'asyncio and (a_path or only_what or another_pod)'")
 	})
 	t.Run(gvisor, func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor, "test_features.py -k the_page")
@@ -126,9 +129,27 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants", "",
-		"test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py")
+		"test_defaults.py", "test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py")
 	t.Run("Git", w.testGitPage)
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
+}
+
+// TestOneCallContinuesTheSandboxOfALostNode has a pool whose warm Pods are all on the node that loses its power.
+//
+//soak:only sandboxes
+func TestOneCallContinuesTheSandboxOfALostNode(t *testing.T) {
+	w := newSDKWorld(t)
+	second := w.addNode(t)
+	power := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		if err := second.PowerOff(); err != nil {
+			t.Error(err)
+		}
+	}))
+	defer power.Close()
+	w.service.env = append(w.service.env, "LOST_NODE="+second.Name(), "POWER_OFF_URL="+power.URL)
+	preference := "{weight: 100, preference: {matchFields: [{key: metadata.name, operator: In, values: [" + second.Name() + "]}]}}"
+	w.pytestInNewPool(t, "assistants", "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: ["+preference+"]}}",
+		"test_lost_node.py -rP")
 }
 
 // TestTheSDKsSandboxesWorkUnderGVisor repeats the tests whose results can depend on the runtime.
@@ -137,6 +158,6 @@ func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
 func TestTheSDKsSandboxesWorkUnderGVisor(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor,
-		"test_causes.py", "test_sleep.py", "test_failures.py", "test_forks.py", "test_processes.py", "test_features.py")
+		"test_defaults.py", "test_causes.py", "test_sleep.py", "test_failures.py", "test_forks.py", "test_processes.py", "test_features.py")
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }

@@ -88,6 +88,15 @@ class HeldError(MountError):
     """A process in the Pod still uses a folder that was unmounted."""
 
 
+class CommandTimeoutError(MountError, RuntimeError):
+    """A sandbox's command has exceeded its `timeout`, and was killed."""
+
+    stdout: str = ""
+    """What the command had written to its standard output."""
+    stderr: str = ""
+    """What the command had written to its standard error."""
+
+
 class WaitTimeoutError(NodeMountsError):
     """The call timed out, but the operation continues in the cluster.
 

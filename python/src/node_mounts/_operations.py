@@ -56,6 +56,7 @@ from ._scope import (
     reference,
 )
 from ._snapshots import Snapshots
+from ._takeover import take_over
 from ._types import Checkpoint, Copy, Destination, Json, Loss, MountStatus, Progress, Snapshot, Status
 from ._users import Users
 from ._workspaces import Workspaces, warn_of_problems
@@ -84,6 +85,7 @@ class Operations:
         self.users = Users(self.api, policy, namespace)
         self.workspaces = Workspaces(self.api, policy, namespace, progress)
         self.export = partial(Export, self.api, policy, namespace)
+        self.take_over = partial(take_over, self.api, self.workspaces)
         self.history = History(self.api, self.workspaces)
         self.snapshots = Snapshots(self.api, policy, namespace, self.history)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target

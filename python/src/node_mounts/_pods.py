@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from ._api import Api, find_condition, unless_not_found
 from ._errors import ApiError, MountError, NodeMountsError, WaitTimeoutError
+from ._reasons import Reason
 from ._scope import get_claim, read_pod
 from ._types import Claim, Json, Pod
 
@@ -37,12 +38,13 @@ class Problem:
     remedy: str
     is_lasting: bool = False  # whether waiting is futile
     is_usual: bool = False  # whether every Pod passes through this state while it starts
+    reason: Reason = "PodFailed"  # of the error, if the problem lasts
 
     def error(self, name: str) -> NodeMountsError:
         """Returns the error for the Pod or the claim with this name. Unless the problem lasts, it is a timeout."""
         remedy = f"{self.remedy[0].upper()}{self.remedy[1:]}."
         if self.is_lasting:
-            return MountError("PodFailed", f"{name}: {self.cause}", remedy)
+            return MountError(self.reason, f"{name}: {self.cause}", remedy)
         return WaitTimeoutError("PodNotReady", f"timed out: {name}: {self.cause}", remedy)
 
     def __str__(self) -> str:
@@ -87,6 +89,9 @@ def pod_problem(pod: Json) -> Problem | None:
     if status.get("phase") == "Failed" and "reason" in status:
         cause = _quote(f"{status['reason']}: {status.get('message', '')}")
         return Problem(f"kubelet has ended the Pod ({cause})", "check its resources and its node", is_lasting=True)
+    if is_node_not_ready(pod):
+        remedy = "wait for that node, or take the Pod's workspaces over if it is lost"
+        return Problem("the Pod's node is not ready", remedy, is_lasting=True, reason="NodeNotReady")
     if "deletionTimestamp" in pod["metadata"]:
         cause = _quote(find_condition(pod, "DisruptionTarget", "True").get("message", "no cause is recorded"))
         return Problem(f"the Pod is being deleted ({cause})", "continue in the Pod that replaces it")
@@ -107,6 +112,14 @@ def pod_problem(pod: Json) -> Problem | None:
         cause = _quote(unready.get("message", "its node does not respond"))
         return Problem(f"the Pod is not ready ({cause})", events, is_usual=True)
     return None
+
+
+def is_node_not_ready(pod: Json) -> bool:
+    """Kubernetes' node controller changes only Ready. kubelet would change ContainersReady too, or name a gate."""
+    unready = find_condition(pod, "Ready", "False")
+    is_marked = bool(unready) and unready.get("reason") != "ReadinessGatesNotReady"
+    has_ended = pod.get("status", {}).get("phase") in ("Failed", "Succeeded")
+    return is_marked and not has_ended and bool(find_condition(pod, "ContainersReady", "True"))
 
 
 def recent_loss(pod: Json, delay: float = 0) -> Problem | None:

@@ -289,9 +289,10 @@ class Client:
     def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Releases a workspace from a lost node. The next Pod resumes without that node's unsaved changes.
 
-        Pass `WorkspaceStatus.writer` as `writer`.
+        Pass `WorkspaceStatus.writer` as `writer`. If a sandbox has mounted the workspace, the call also releases that
+        sandbox's other workspaces and ends its Pod, so that `create_sandbox` or a wake gets a new one.
         """
-        run_blocking(self._call(timeout).workspaces.take_over(workspace, writer, user))
+        run_blocking(self._call(timeout).take_over(workspace, writer, user))
 
     def accept_damage(self, workspace: str, damage: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Lets the next Pod resume a workspace without its damaged files.

@@ -143,7 +143,7 @@ class Workspaces:
         raise timeout_error(state["reason"], f"{what} of {name} is not complete: {state['message']}")
 
     async def find(self, namespace: str | None, user: str | None, author: str | None) -> list[WorkspaceStatus]:
-        fields = _owner_fields(user, author)
+        fields = owner_fields(user, author)
         selected = await self._api.select(WORKSPACES, namespace or self._namespace, fields)
         visible = [o for o in selected if not is_of_other_service(o["spec"], self._policy)]
         return [_status(o) for o in visible if fields.items() <= _owner_fields_of(o["spec"]).items()]
@@ -151,8 +151,8 @@ class Workspaces:
     async def status(self, workspace: str, user: str | None) -> WorkspaceStatus:
         return _status(await self.get(workspace, user))
 
-    async def take_over(self, workspace: str, writer: str, user: str | None) -> None:
-        await self._update(workspace, user, lambda _: {"takeover": writer})
+    async def set_takeover(self, workspace: str, writer: str, user: str | None) -> Json:
+        return await self._update(workspace, user, lambda _: {"takeover": writer})
 
     async def accept_damage(self, workspace: str, damage: str, user: str | None) -> None:
         await self._update(workspace, user, lambda _: {"acceptDamage": damage})
@@ -274,7 +274,7 @@ def warn_of_problems(o: Json, prefix: str = "") -> None:
         warnings.warn(WorkspaceWarning(mount_error("FilesOmitted", prefix + omitted)), stacklevel=1)
 
 
-def _owner_fields(user: str | None, author: str | None) -> dict[str, str]:
+def owner_fields(user: str | None, author: str | None) -> dict[str, str]:
     """Returns the selectable fields of the workspaces of a service's user, of an author, or of everyone."""
     if user is not None and author is not None:
         raise invalid_argument("author", "user and author select different users: pass one of them")

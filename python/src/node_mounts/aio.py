@@ -228,7 +228,7 @@ class AsyncClient:
 
         See `Client.take_over` for details.
         """
-        await self._call(timeout).workspaces.take_over(workspace, writer, user)
+        await self._call(timeout).take_over(workspace, writer, user)
 
     async def accept_damage(
         self, workspace: str, damage: str, *, user: str | None = None, timeout: float = 120

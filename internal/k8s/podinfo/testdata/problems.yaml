@@ -56,6 +56,10 @@
   status:
     conditions:
       - {type: PodScheduled, status: "False", reason: Unschedulable, message: "0/2 nodes are available: 2 Insufficient cpu. preemption: not eligible."}
+- problem: the Pod's node is not ready; wait for that node, or take the Pod's workspaces over if it is lost
+  lasting: true
+  status:
+    conditions: [{type: Ready, status: "False"}, {type: ContainersReady, status: "True"}]
 - problem: "kubelet has ended the Pod (Evicted: The node was low on resource: memory); check its resources and its node"
   lasting: true
   status: {phase: Failed, reason: Evicted, message: "The node was low on resource: memory. "}

@@ -1,131 +1,23 @@
-import asyncio
-import weakref
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, overload
 
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox as SdkSandbox
 from k8s_agent_sandbox.async_sandbox_client import AsyncSandboxClient as SdkClient
-from k8s_agent_sandbox.commands._process_handle import AsyncProcessHandle
 from k8s_agent_sandbox.commands.async_command_executor import AsyncCommandExecutor
-from k8s_agent_sandbox.models import ExecutionResult, ProcessEvent, PtySize, SandboxConnectionConfig
+from k8s_agent_sandbox.models import (
+    SandboxConnectionConfig,
+)
 
 from .._mounts import Mount
 from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ..aio import AsyncClient
+from ._async_parts import Commands, Connector, Files, Watcher
 from ._claims import END_TIMEOUT, Claims
-from ._failures import is_closed_locally
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
-from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
-
-
-def _close_soon(loop: asyncio.AbstractEventLoop, runtime: Runtime) -> None:
-    """The garbage collector calls this, in any thread."""
-    with suppress(RuntimeError):  # the event loop is closed
-        loop.call_soon_threadsafe(lambda: loop.create_task(runtime.close()))
-
-
-class _Connector:
-    """Replaces the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
-
-    def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
-        weakref.finalize(self, _close_soon, asyncio.get_running_loop(), runtime)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._runtime.connector, name)
-
-    async def connect(self) -> Any:
-        await self._runtime.prepare()
-        return await self._runtime.connector.connect()
-
-    async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        response = await self._runtime.send_request(method, endpoint, *args, **options)
-        if options.get("stream"):  # the download continues until the SDK closes the response
-            release, close = self._runtime.session.lease.hold(), response.aclose
-
-            async def release_and_close() -> None:
-                release()
-                await close()
-
-            response.aclose = release_and_close
-        return response
-
-    async def close(self) -> None:
-        await self._runtime.close()
-
-
-class _Process(AsyncProcessHandle):
-    """Keeps the sandbox awake until the process's exit has been read, or the handle is closed or dropped."""
-
-    def __init__(self, started: AsyncProcessHandle, commands: "_Commands") -> None:
-        vars(self).update(vars(started))
-        self._commands = commands  # which keeps the connection open
-        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
-        self._monitor = commands._runtime.monitor_container()
-
-    async def events(self) -> AsyncIterator[ProcessEvent]:
-        stop_monitor = self._monitor.on_loss(self.close)
-        try:
-            async for event in super().events():
-                if event.type == "exit":
-                    self._release()
-                    await self._monitor.check_exit(event.exit_code)
-                yield event
-        except RuntimeError as error:
-            self._release()
-            await self._monitor.raise_if_interrupted(error)
-            raise
-        except asyncio.CancelledError as error:
-            if is_closed_locally(error):
-                self._release()
-                await self._monitor.raise_if_lost()
-            raise
-        finally:
-            stop_monitor()
-
-    async def close(self) -> None:
-        self._release()
-        await super().close()
-
-
-class _Commands(AsyncCommandExecutor):
-    """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
-
-    def __init__(self, sandbox: "AsyncSandbox", runtime: Runtime) -> None:
-        super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
-        self._runtime = runtime
-
-    async def run(
-        self,
-        command: str,
-        timeout: int = 60,
-        command_timeout: float | None = None,
-        *,
-        env: Environment = None,
-        cwd: str | None = None,
-        run_as: str | int | None = None,
-    ) -> ExecutionResult:
-        """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
-        return await self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as))
-
-    async def start(
-        self,
-        command: str,
-        timeout: float = 60,
-        *,
-        env: Environment = None,
-        cwd: str | None = None,
-        run_as: str | int | None = None,
-        pty: PtySize | None = None,
-    ) -> Any:
-        """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
-        started = await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
-        return _Process(started, self)
 
 
 class AsyncSandbox(SdkSandbox):
@@ -139,10 +31,11 @@ class AsyncSandbox(SdkSandbox):
         self._session = session
         super().__init__(session.claim.name, session.sandbox_name, session.claim.namespace, **options)
         self._runtime = claims.new_runtime(session)
-        connector: Any = _Connector(self._runtime)
-        for part in (self, self._commands, self.files, self.watcher):
-            assert part is not None
-            part.connector = connector
+        connector: Any = Connector(self._runtime)
+        assert self._commands is not None
+        self.connector = self._commands.connector = connector
+        self._files = Files(connector, self.tracer, self.trace_service_name, file_config=options.get("file_config"))
+        self._watcher = Watcher(connector, self.tracer, self.trace_service_name)
 
     @property
     def sandbox_id(self) -> str:
@@ -164,12 +57,12 @@ class AsyncSandbox(SdkSandbox):
         return await super().get_sandbox_name_hash()
 
     @property
-    def commands(self) -> _Commands:
+    def commands(self) -> Commands:
         """Runs commands in the sandbox, and wakes the sandbox if it sleeps.
 
         See `Sandbox.commands` for details.
         """
-        return _Commands(self, self._runtime)
+        return Commands(self, self._runtime)
 
     @property
     def workspaces(self) -> Mapping[str, str]:
@@ -383,6 +276,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
         idle_timeout: int | None = None,
+        replace: bool = False,
         **options: Any,
     ) -> AsyncSandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
@@ -390,7 +284,9 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         See `SandboxClient.create_sandbox` for details.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
-        creation = self._claims.create(warmpool, namespace, sandbox_ready_timeout, labels, **options)
+        creation = self._claims.create(
+            warmpool, namespace, sandbox_ready_timeout, labels, may_replace=replace, **options
+        )
         sandbox: AsyncSandbox = await creation
         return sandbox
 
@@ -419,12 +315,24 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         """
         return await self._claims.names(namespace, label_selector, user)
 
-    async def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
+    async def delete_sandbox(  # type: ignore[override]  # the SDK's method returns None
+        self, claim_name: str, namespace: str | None = None, *, user: str | None = None
+    ) -> bool:
         """Ends a sandbox by its claim name, waits for the final saves, and purges its temporary workspaces.
 
         See `SandboxClient.delete_sandbox` for details.
         """
-        await self._claims.delete(claim_name, namespace, user)
+        return await self._claims.delete(claim_name, namespace, user)
+
+    async def delete_all(self) -> None:
+        """Ends the sandboxes that this client has created, except for those with an `idle_timeout`."""
+        await self._claims.end_own(including_named=True)
+
+    async def __aexit__(self, *exception: Any) -> None:
+        try:
+            await self._claims.end_own(including_named=False)
+        finally:
+            await super().__aexit__(*exception)
 
     async def close(self) -> None:
         """Closes the connections to the sandboxes and to the Kubernetes API."""

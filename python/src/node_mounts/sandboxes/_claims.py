@@ -2,6 +2,7 @@
 
 import logging
 import os
+import secrets
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -14,20 +15,21 @@ from k8s_agent_sandbox.pod_metadata import validate_labels
 
 from .._api import CLAIMS, RETRY_TIMEOUT, unless_not_found
 from .._bindings import Binding
-from .._errors import NodeMountsError, invalid_argument
+from .._errors import NodeMountsError, invalid_argument, warn_nothing_deleted
 from .._mounts import Mount, check_mounts, with_object_names
 from .._object_names import Names, is_claim_of_workspace
 from .._operations import Operations
-from .._types import Checkpoint
+from .._types import Checkpoint, Json
 from ._failures import with_reasons
 from ._lease import has_expired
 from ._opening import Check, Opening
-from ._request import IfExists, Request, check_seconds, claim_spec
+from ._owners import bindings_of, check_user
+from ._request import CREATOR_LABEL, IfExists, Request, check_seconds, claim_spec, idle_timeout_of
 from ._rewind import Rewind
 from ._root import check_root
 from ._runtime import Runtime
 from ._sdk import result_of
-from ._session import Session, bindings_of, check_user
+from ._session import Session
 from ._token import load_key
 
 TOKEN_KEY_VARIABLE = "NODE_MOUNTS_TOKEN_KEY"
@@ -60,7 +62,9 @@ class Claims:
         self._mounts = _checked(mounts)
         self._lifetime = lifetime
         self._idle_timeout = idle_timeout
-        # The SDK keeps the sandboxes that it tracks, and ends them with the client. These end by falling asleep.
+        self._id = secrets.token_hex(8)
+        self._named: set[tuple[str, str]] = set()  # the namespaces and names of the calls with a claim_name
+        # The SDK keeps the sandboxes that it tracks. These end by falling asleep.
         self._untracked: WeakSet[Any] = WeakSet()
 
     async def create(
@@ -74,6 +78,7 @@ class Claims:
         mounts: Sequence[Mount],
         workdir: str | None,
         idle_timeout: int | None,
+        may_replace: bool,
         shutdown_after_seconds: int | None = None,
         claim_name: str | None = None,
         adopt_existing: bool = False,
@@ -98,10 +103,12 @@ class Claims:
             lifetime=lifetime,
             idle_timeout=self._idle_timeout if idle_timeout is None else idle_timeout,
             ready_timeout=timeout,
+            may_replace=may_replace,
+            creator=self._id,
         )
         session = await self._run(request.completed(names), timeout, self._check)
         if claim_name:
-            self._sdk._explicit_claims.add((request.namespace, claim_name))
+            self._named.add((request.namespace, claim_name))
         return self._sandbox_for(session)
 
     async def _run(self, request: Request, timeout: float, check: Check) -> Session:
@@ -113,8 +120,11 @@ class Claims:
             await check_root(runtime)
         finally:
             await runtime.close()
-        if session.request.idle_timeout:
-            await session.allow_waking(session.request.ready_timeout)
+        request = session.request
+        if not request.new_workspace:
+            await session.keys(request.ready_timeout).allow_only(session.entries)
+        if request.idle_timeout:
+            await session.allow_waking(request.ready_timeout)
 
     def new_runtime(self, session: Session) -> Runtime:
         return Runtime(self._sdk, session, self.token_key)
@@ -140,7 +150,27 @@ class Claims:
             self._untracked.add(sandbox)
         else:
             tracked[key] = sandbox
+            # The SDK ends all other claims by name when the process exits, even if that name is now another caller's.
+            if key in self._named or is_claim_of_workspace(key[1]) or not self._is_own(session.lease.object):
+                self._sdk._explicit_claims.add(key)
         return sandbox
+
+    def _is_own(self, claim: Json) -> bool:
+        """Reports whether this client may end a claim without being asked to."""
+        return claim["metadata"].get("labels", {}).get(CREATOR_LABEL) == self._id and not idle_timeout_of(claim)
+
+    async def end_own(self, *, including_named: bool) -> None:
+        """Ends the sandboxes whose present claims this client has created, unless they have an idle timeout."""
+        for key, sandbox in list(self._sdk._active_connection_sandboxes.items()):
+            if key in self._named and not including_named:
+                continue
+            session: Session = sandbox._session
+            try:
+                if self._is_own(await session.running_claim(END_TIMEOUT) or session.lease.object):
+                    await self.terminate(sandbox, END_TIMEOUT)
+            except NodeMountsError as error:
+                if error.reason not in ("WorkspaceNotFound", "PolicyDenied"):  # the name is another conversation's
+                    _log_failure(session.claim.namespace, session.claim.name, error)
 
     async def close(self) -> None:
         """Closes the connections that the SDK does not know."""
@@ -170,6 +200,7 @@ class Claims:
             await session.mount(self._mounts, timeout)
         if session.request.idle_timeout:
             await session.allow_waking(timeout)
+        await session.keys(timeout).allow(session.entries)  # another kind of client may have mounted them
         await session.confirm(timeout)
         return self._sandbox_for(session)
 
@@ -184,7 +215,7 @@ class Claims:
             user = min(_users_of(bindings), default=None)
         if not of_any_user:
             check_user(claim, bindings, self._policy, user)
-        return Session(self._call, claim, Request.like(claim, user, self._lifetime))
+        return Session(self._call, claim, Request.like(claim, user, self._lifetime, self._id))
 
     async def terminate(self, sandbox: Any, timeout: float) -> None:
         """The SDK's method deletes the claim by its name, which may have become another sandbox's."""
@@ -192,6 +223,10 @@ class Claims:
         if sandbox.claim_name:
             await session.delete_claim(timeout)
             self._sdk._untrack(self._sdk._active_connection_sandboxes, sandbox)
+            key = session.claim.namespace, session.claim.name
+            if key not in self._sdk._active_connection_sandboxes:
+                self._named.discard(key)
+                self._sdk._explicit_claims.discard(key)
             sandbox.claim_name = None
         await result_of(sandbox.close_connection())
         await session.finish(timeout)
@@ -200,21 +235,34 @@ class Claims:
         claims = await self._call(RETRY_TIMEOUT).users.claims(self._user if user is None else user, namespace, labels)
         return [claim["metadata"]["name"] for claim in claims]
 
-    async def delete(self, name: str, namespace: str | None, user: str | None) -> None:
+    async def delete(self, name: str, namespace: str | None, user: str | None) -> bool:
         namespace = namespace or self.namespace
-        tracked = self._sdk._active_connection_sandboxes.get((namespace, name))
         try:
-            if tracked and user in (None, tracked._session.user):
-                await self.terminate(tracked, END_TIMEOUT)
-                if user is None:  # as when the client closes, which must not end a later claim of that name
-                    return
-            user = self._user if user is None else user
-            with unless_not_found():
-                session = await self._find(name, namespace, user, END_TIMEOUT, of_any_user=user is None)
-                await session.delete_claim(END_TIMEOUT)
-                await session.finish(END_TIMEOUT)
+            if await self._delete(name, namespace, user):
+                return True
         except NodeMountsError as error:
-            logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
+            _log_failure(namespace, name, error)
+            return False
+        remedy = "Check the name and namespace=. A sandbox that sleeps has no claim, and keeps its workspaces."
+        warn_nothing_deleted(f"the SandboxClaim {namespace}/{name} does not exist", remedy)
+        return False
+
+    async def _delete(self, name: str, namespace: str, user: str | None) -> bool:
+        """Returns False if there is no such sandbox."""
+        tracked = self._sdk._active_connection_sandboxes.get((namespace, name))
+        if tracked and user in (None, tracked._session.user):
+            session: Session = tracked._session
+            exists = session.can_wake or await session.lease.read(self._call(END_TIMEOUT).api) is not None
+            await self.terminate(tracked, END_TIMEOUT)
+            if exists or user is None:  # a later claim of that name may be another user's
+                return exists
+        user = self._user if user is None else user
+        with unless_not_found():
+            session = await self._find(name, namespace, user, END_TIMEOUT, of_any_user=user is None)
+            await session.delete_claim(END_TIMEOUT)
+            await session.finish(END_TIMEOUT)
+            return True
+        return False
 
     def rewind(self, runtime: Runtime, stop_processes: bool, timeout: float) -> Rewind:
         return Rewind(runtime, self._call, stop_processes, timeout)
@@ -243,6 +291,10 @@ class Claims:
             raise
         forks = [self._sandbox_for(session) for session in sessions]
         return forks[0] if count is None else forks
+
+
+def _log_failure(namespace: str, name: str, error: NodeMountsError) -> None:
+    logging.getLogger("node_mounts").error("Failed to end the sandbox %s/%s: %s", namespace, name, error)
 
 
 def _checked(mounts: Sequence[Mount]) -> tuple[Mount, ...]:

@@ -17,14 +17,23 @@ from k8s_agent_sandbox import exceptions as sdk
 
 from .._api import Api, response_error
 from .._bindings import Entries
-from .._errors import ApiError, MountError, NodeMountsError, WorkspaceWarning, api_error, mount_error, timeout_error
-from .._pods import POLL_INTERVAL, Problem, pod_problem, raise_problem, recent_loss
+from .._errors import (
+    ApiError,
+    CommandTimeoutError,
+    NodeMountsError,
+    WorkspaceWarning,
+    api_error,
+    mount_error,
+    timeout_error,
+)
+from .._pods import POLL_INTERVAL, Problem, is_node_not_ready, pod_problem, raise_problem, recent_loss
 from .._reasons import REMEDIES
 from .._scope import get_claim
 from .._types import Claim, Json
+from ._container import instance_of, sandboxd_status
 from ._request import is_copy
 from ._sdk import result_of
-from ._session import Session, instance_of, sandboxd_status
+from ._session import Session
 
 # How long an interrupted command waits for kubelet to report the cause.
 REPORT_TIMEOUT = 5
@@ -34,16 +43,12 @@ KILLED, TERMINATED = 137, 143
 log = logging.getLogger("node_mounts")
 
 
-# These three are also instances of the class that the SDK raises, which its adapters may catch.
+# These two are also instances of the class that the SDK raises, which its adapters may catch.
 class _PoolNotFoundError(ApiError, sdk.SandboxWarmPoolNotFoundError):
     pass
 
 
 class _TemplateNotFoundError(ApiError, sdk.SandboxTemplateNotFoundError):
-    pass
-
-
-class _CommandTimeoutError(MountError, RuntimeError):
     pass
 
 
@@ -156,13 +161,16 @@ async def raise_if_lost(session: Session, pod_before: Json, seconds: float) -> N
     with suppress(ApiError):
         pod = await session.read_pod(0)
         is_terminating = "deletionTimestamp" in pod.get("metadata", {})
-        if is_terminating or has_lost_container(pod, pod_before, started):
+        if is_terminating or is_node_not_ready(pod) or has_lost_container(pod, pod_before, started):
             raise await interruption(session, pod_before["metadata"]["uid"], seconds)
 
 
-def command_timeout_error(seconds: float) -> NodeMountsError:
+def command_timeout_error(seconds: float, stdout: str = "", stderr: str = "") -> NodeMountsError:
+    """The message omits the output, which may contain keys."""
     message = f"the command has timed out after {seconds:g} seconds"
-    return _CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
+    error = CommandTimeoutError("CommandTimeout", message, REMEDIES["CommandTimeout"])
+    error.stdout, error.stderr = stdout, stderr
+    return error
 
 
 def has_lost_container(pod: Json, pod_before: Json, since: datetime) -> bool:

@@ -12,26 +12,20 @@ from k8s_agent_sandbox.constants import CLIENT_REQUEST_TIME_ANNOTATION, CREATED_
 
 from .._api import BINDINGS, CLAIMS, RETRY_INTERVAL, Api, unless_not_found
 from .._bindings import Binding
-from .._errors import (
-    ApiError,
-    HeldError,
-    MountError,
-    NodeMountsError,
-    TargetTakenError,
-    api_error,
-    invalid_argument,
-    mount_error,
-    timeout_error,
-)
-from .._mounts import ROOT_TARGET, Mount, Secret, Workspace, generated_names
+from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
+from .._mounts import Workspace, generated_names
 from .._operations import Operations
 from .._retained import until_deleted
+from .._takeover import find_stranded, name_takeover
 from .._types import Json
 from ._failures import until_ready, warn_of_lost_copies
+from ._keys import Keys
 from ._lease import has_ended, has_expired, shutdown_time
-from ._request import STARTING_LABEL, WORKDIR_LABEL, IfExists, Request, digest
-from ._session import Session, bindings_of, check_user, not_this_users
+from ._owners import bindings_of, check_user, not_this_users
+from ._request import IDLE_LABEL, STARTING_LABEL, IfExists, Request, idle_timeout_of, is_copy
+from ._session import Session
 from ._temporary import delete_generated
+from ._update import NeedsOtherPodError, Update, check_can_join
 
 # How often a call starts, if other calls keep deleting its claim or changing its mounts.
 MAX_ATTEMPTS = 5
@@ -48,7 +42,7 @@ Check = Callable[[Session], Awaitable[None]]
 
 
 class Opening:
-    """One request for a sandbox. `sdk` is the SDK's client. Call `run`, or else `begin`, `finish` and `release`."""
+    """One request for a sandbox. `sdk` is our client. Call `run`, or else `begin`, `finish` and `release`."""
 
     def __init__(self, sdk: Any, call: Callable[[float], Operations], request: Request, timeout: float) -> None:
         self._sdk = sdk
@@ -74,13 +68,36 @@ class Opening:
                 try:
                     return await self.finish(await self.begin(), check)
                 except Exception as error:
-                    if not await self._has_lost_race(error):
+                    if not await self._has_lost_race(error) and not await self._abandon_lost_pod(error):
                         raise
                 await self._api.transport.sleep(RETRY_INTERVAL)
             return await self.finish(await self.begin(), check)
         except BaseException as error:
             await self.release(error)
+            await name_takeover(self._api, error, self._request.namespace, self._workspaces().values())
             raise
+
+    def _workspaces(self) -> dict[str, str]:
+        """Returns the objects' names by target, as far as they are known before the claim exists."""
+        sources = {target: entry.get("workspace", {}) for target, entry in self._request.entries().items()}
+        return {target: source["name"] for target, source in sources.items() if source.get("name")}
+
+    async def _abandon_lost_pod(self, error: Exception) -> bool:
+        """Deletes a claim whose node is not ready, unless its Pod may contain work. A warm pool hands out such Pods."""
+        if not isinstance(error, NodeMountsError) or error.reason != "NodeNotReady" or self._session is None:
+            return False
+        claim = self._session.lease.object
+        if self._remaining() <= 0 or (not self._is_creator and await self._may_contain_work(claim)):
+            return False
+        await self._delete(claim, same="uid")
+        return True
+
+    async def _may_contain_work(self, claim: Json) -> bool:
+        entries = [entry for binding in await bindings_of(self._api, claim) for entry in binding.entries.values()]
+        if "volumeClaimTemplates" in claim["spec"] or any(is_copy(e) and "workspace" not in e for e in entries):
+            return True
+        names = [entry["workspace"]["name"] for entry in entries if "workspace" in entry]
+        return await find_stranded(self._api, self._request.namespace, names) is not None
 
     async def _has_lost_race(self, error: Exception) -> bool:
         is_shared = self._request.if_exists in (IfExists.UPDATE, IfExists.JOIN)
@@ -181,9 +198,9 @@ class Opening:
         request = self._request
         bindings = await bindings_of(self._api, claim)
         check_user(claim, bindings, self._call(0).policy, request.user)
-        session = Session(self._call, claim, request)
         if request.if_exists is IfExists.ADOPT:
-            return await self._adopt(session)
+            return await self._adopt(Session(self._call, claim, request))
+        session = Session(self._call, claim, request.joining(claim))
         if has_ended(claim):
             await self._delete(claim, same="resourceVersion")
             return None
@@ -193,27 +210,51 @@ class Opening:
         # The creator of a claim chooses its name and its labels. Admission has checked the user of a MountBinding.
         if not (own := await session.select_own(bindings, self._remaining())):
             raise not_this_users(claim)
+        try:
+            return await self._join(session, own)
+        except NeedsOtherPodError as cause:
+            self._session = None  # so that a refusal does not release the claim
+            await self._replace(claim, own, cause)
+            return None
+
+    async def _join(self, session: Session, bindings: Sequence[Binding]) -> Session | None:
+        """Returns None if the claim has just ended."""
+        request, lease = session.request, session.lease
+        update = Update(self._sdk, session, bindings, self._remaining)
+        # Both checks precede every write.
         if request.if_exists is IfExists.JOIN:
-            self._check_can_join(session, own)  # before _use, so that a refusal does not release the claim
-        lease = session.lease
+            check_can_join(session, bindings)
+        else:
+            update.check()
         if not await (lease.renew() if request.idle_timeout else lease.extend(self._api, request.lifetime)):
             return None
         self._use(session)
+        if request.idle_timeout and not idle_timeout_of(lease.object):  # so that its creator's exit does not end it
+            metadata = {"uid": lease.claim.uid, "labels": {IDLE_LABEL: str(request.idle_timeout)}}
+            lease.object = await self._api.update_metadata(CLAIMS, lease.object, metadata)
+        await self._until_ready(session)
         if request.if_exists is IfExists.JOIN:
-            await self._join(session, own)
-        elif not await self._update_mounts(session, own):
-            await self._delete_running(claim, own)
-            return None
+            await self._until_workdir_is_mounted(session, bindings)
+        else:
+            await update.apply()
         return session
 
-    async def _delete_running(self, claim: Json, bindings: Sequence[Binding]) -> None:
-        """Makes room for a Pod with other mounts."""
+    async def _replace(self, claim: Json, bindings: Sequence[Binding], cause: NeedsOtherPodError) -> None:
+        """Makes room for a Pod with other mounts, if the call allows that."""
+        request = self._request
         if "volumeClaimTemplates" in claim["spec"]:
-            message = f"these mounts need another Pod, which would delete the volumes of {self._request.name}"
+            message = f"these mounts need another Pod, which would delete the volumes of {request.name}"
             raise invalid_argument("mounts", message, remedy="Pass the mounts that it has, or terminate() it first.")
+        if not request.may_replace:
+            message = f"{cause}, which needs a new Pod and would end the processes of {request.name}"
+            raise mount_error("ReplacementRequired", message, cause.target) from None
         for binding in bindings:
             in_place = {target: entry for target, entry in binding.entries.items() if binding.is_in_place(target)}
             warn_of_lost_copies(in_place)
+        # Otherwise an interrupted caller could wake the sandbox with the old keys, before this call has its claim.
+        await Keys(self._api, request.namespace, self._workspaces()[request.workdir or ""]).allow_only(
+            request.entries()
+        )
         await self._delete(claim, same="uid")
 
     async def _adopt(self, session: Session) -> Session:
@@ -221,7 +262,7 @@ class Opening:
         validate_claim_for_adoption(session.lease.object, request.name, request.spec["warmPoolRef"]["name"])
         await self._until_ready(session)
         if request.mounts:
-            await session.mount(request.mounts, self._remaining())
+            await session.add_mounts(request.mounts, self._remaining())
         await session.attach(self._remaining())
         return session
 
@@ -241,73 +282,13 @@ class Opening:
         if await self._api.delete(CLAIMS, claim, same):
             await until_deleted(self._api, CLAIMS, claim)
 
-    def _has_same_workdir(self, session: Session) -> bool:
-        labels = session.lease.object["metadata"].get("labels", {})
-        return bool(labels.get(WORKDIR_LABEL) == digest(self._request.workdir))
-
-    def _unrequested_secret(self, bindings: Sequence[Binding]) -> str | None:
-        """Returns the target of a Secret that the sandbox has and this call does not ask for.
-
-        A failed mount counts too, because processes may have read its keys before it failed.
-        """
-        requested = {mount.target: mount.to_dict().get("secret") for mount in self._request.mounts}
-        for binding in bindings:
-            for target, entry in binding.entries.items():
-                if "secret" in entry and entry["secret"] != requested.get(target):
-                    return target
-        return None
-
-    def _check_can_join(self, session: Session, bindings: Sequence[Binding]) -> None:
-        workdir = self._request.workdir
-        if not self._has_same_workdir(session):
-            raise mount_error("NotMounted", "another client has moved the workspace to another target", workdir)
-        if target := self._unrequested_secret(bindings):
-            error = mount_error("TargetTaken", "another client has started the sandbox with this Secret", target)
-            error.remedy = "Call create_sandbox() again, which gives the sandbox the mounts of that call."
-            raise error
-
-    async def _join(self, session: Session, bindings: Sequence[Binding]) -> None:
+    async def _until_workdir_is_mounted(self, session: Session, bindings: Sequence[Binding]) -> None:
         """Waits for the mounts that another call has requested, and changes none."""
         workdir = self._request.workdir or ""
-        await self._until_ready(session)
         for binding in bindings:
             if workdir in binding.entries and not binding.is_in_place(workdir):
                 await self._call(self._remaining()).until_mounted(binding, {workdir: binding.entries[workdir]})
         await session.load(self._remaining())
-
-    async def _update_mounts(self, session: Session, bindings: Sequence[Binding]) -> bool:
-        """Gives a running sandbox exactly the mounts of this call. Returns False if that takes another Pod."""
-        mounts = self._request.mounts
-        desired = {mount.target for mount in mounts}
-        present = {target for binding in bindings for target in binding.targets()}
-        # After an unmount, the keys would stay in the environment of processes, and in gVisor's cache.
-        drops_keys = self._unrequested_secret(bindings) is not None
-        changes_root = ROOT_TARGET in desired ^ present
-        if drops_keys or changes_root or not self._has_same_workdir(session):
-            return False
-        await self._until_ready(session)
-        try:
-            if dropped := present - desired:
-                await session.unmount(sorted(dropped), self._remaining())
-            if kept := [mount for mount in mounts if mount.target in present]:
-                await session.mount(kept, self._remaining())
-        except (HeldError, TargetTakenError):
-            return False
-        if added := [mount for mount in mounts if mount.target not in present]:
-            await self._add(session, added)
-        return True
-
-    async def _add(self, session: Session, mounts: Sequence[Mount]) -> None:
-        """Adds mounts in a MountBinding of their own, so that a failure does not affect the sandbox's other callers."""
-        try:
-            await session.mount(mounts, self._remaining())
-        except MountError:
-            # Otherwise a Secret that was never mounted would make the next call replace the Pod.
-            bindings = await session.load(RELEASE_TIMEOUT)
-            failed = {target for binding in bindings for target in binding.entries if binding.has_failed(target)}
-            if refused := [mount.target for mount in mounts if isinstance(mount, Secret) and mount.target in failed]:
-                await session.unmount(refused, RELEASE_TIMEOUT)
-            raise
 
     async def release(self, cause: BaseException) -> None:
         """Deletes the claim of a failed call, unless another call has returned it. Waiting calls start again."""

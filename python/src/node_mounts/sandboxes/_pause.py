@@ -53,7 +53,6 @@ async def pause(runtime: Runtime, target: str, stop: bool, timeout: float) -> As
             report = await runtime.until_started(start, min(timeout, PREPARE_TIMEOUT))
         except NodeMountsError as error:
             if error.reason != "WorkdirUnusable":
-                error.add_note("Nothing was rewound. Client.rewind() and Client.promote() need no working sandbox.")
                 raise
             report = [], []  # no command can start, which the rewind may repair
         yield report

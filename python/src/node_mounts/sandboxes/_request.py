@@ -12,7 +12,7 @@ from k8s_agent_sandbox.pod_metadata import build_pod_metadata
 from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
 
 from .._bindings import Entries
-from .._errors import invalid_argument, mount_error
+from .._errors import NodeMountsError, invalid_argument, mount_error
 from .._mounts import Mount, Workspace, generated_names
 from .._object_names import Names
 from .._types import Json
@@ -27,12 +27,19 @@ READY_TIMEOUT = 180
 # A label cannot hold every target, so this contains a digest.
 WORKDIR_LABEL = "mounts.datalayer.io/workdir-digest"
 IDLE_LABEL = "mounts.datalayer.io/idle-timeout"
+# Identifies the client object that has created a claim.
+CREATOR_LABEL = "mounts.datalayer.io/creator"
 # A claim has this label until a call has returned its sandbox. The value identifies the call that has created it.
 STARTING_LABEL = "mounts.datalayer.io/starting"
 
 
 def digest(value: object) -> str:
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
+
+
+def idle_timeout_of(claim: Json) -> int | None:
+    seconds = claim["metadata"].get("labels", {}).get(IDLE_LABEL)
+    return int(seconds) if seconds else None
 
 
 def is_copy(entry: Json) -> bool:
@@ -117,9 +124,11 @@ class Request:
     lifetime: int = DEFAULT_LIFETIME
     idle_timeout: int | None = None
     ready_timeout: float = READY_TIMEOUT
+    may_replace: bool = False  # a running Pod that cannot get these mounts
+    creator: str = ""  # the value of CREATOR_LABEL
 
     @classmethod
-    def like(cls, claim: Json, user: str | None, lifetime: int) -> Self:
+    def like(cls, claim: Json, user: str | None, lifetime: int, creator: str) -> Self:
         """Returns a request with the options of an existing claim."""
         metadata = claim["metadata"]
         # agent-sandbox's labels can name the claim's present Sandbox.
@@ -131,14 +140,26 @@ class Request:
             name=metadata["name"],
             labels=labels,
             lifetime=lifetime,
-            idle_timeout=int(labels[IDLE_LABEL]) if IDLE_LABEL in labels else None,
+            idle_timeout=idle_timeout_of(claim),
+            creator=creator,
         )
+
+    def joining(self, claim: Json) -> Self:
+        """Adopts the idle timeout of a running sandbox, which would otherwise stay awake for this call's lifetime."""
+        try:
+            check_can_sleep(self.entries(), self.workdir, self.spec)
+        except NodeMountsError:
+            return self
+        return replace(self, idle_timeout=self.idle_timeout or idle_timeout_of(claim))
+
+    def entries(self) -> Entries:
+        return {mount.target: mount.to_dict() for mount in self.mounts}
 
     def completed(self, names: Names) -> Self:
         """Checks the arguments of a call, and chooses the workdir and the claim's name unless the call has."""
         if self.user is not None and not (isinstance(self.user, str) and self.user):
             raise invalid_argument("user", "the user must be a string that is not empty")
-        entries = {mount.target: mount.to_dict() for mount in self.mounts}
+        entries = self.entries()
         directories = [target for target, entry in entries.items() if "secret" not in entry]
         if self.workdir is not None and self.workdir not in directories:
             raise invalid_argument("workdir", f"{self.workdir!r} is not one of the targets {directories}")
@@ -165,7 +186,7 @@ class Request:
         return self.idle_timeout * RENEW_TO if self.idle_timeout else self.lifetime
 
     def all_labels(self, policy: str) -> dict[str, str]:
-        labels = self.labels | {USER_LABEL: user_digest(policy, self.user)}
+        labels = self.labels | {USER_LABEL: user_digest(policy, self.user), CREATOR_LABEL: self.creator}
         if self.workdir:
             labels[WORKDIR_LABEL] = digest(self.workdir)
         if self.idle_timeout:

@@ -1,17 +1,18 @@
 """Rewinds and promotes a workspace that a sandbox has mounted."""
 
 import time
+import warnings
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
-from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error
+from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, invalid_argument, mount_error
 from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
 from ._pause import pause
 from ._runtime import Runtime
-from ._session import find_checkpoint
+from ._session import Session, find_checkpoint
 
 # How often a rewind is requested while the node finds a user of the workspace that the sandbox has not reported.
 ATTEMPTS = 3
@@ -53,6 +54,8 @@ class Rewind:
             raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
         session = self._session
         await session.load(self._remaining())
+        if target is None:
+            await self._warn_of_other_changes(winner._session)
         target = session.target_of(target)
         workspace = session.workspace_at(target)
         fork = await winner._session.checkpoint(None, target, self._remaining())
@@ -63,14 +66,28 @@ class Rewind:
             lambda has_stopped: self._call().history.promote(workspace, fork, force or has_stopped, session.user),
         )
 
+    async def _warn_of_other_changes(self, winner: Session) -> None:
+        """A promotion concerns one workspace, and the winner's end deletes the forks of the others."""
+        for target in sorted(winner.workspaces().keys() - {self._session.workdir()}):
+            with suppress(NodeMountsError):  # a workspace that cannot be compared may have changed
+                if not await winner.diff(None, target, False, self._remaining()):
+                    continue
+            problem = mount_error("NotPromoted", "the winner's changes to this workspace stay in its fork", target)
+            warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+
     async def _run(
         self, target: str, check: Callable[[], Awaitable[None]], request: Callable[[bool], Awaitable[Rewound]]
     ) -> Rewound:
         """`check` raises the controller's refusal before any process is ended. `request` learns whether any was."""
         if self._stop_processes:
             await check()
-        paused = pause(self._runtime, target, self._stop_processes, self._remaining())
-        async with self._session.awake(), paused as (stopped, running):
+        async with self._session.awake(), AsyncExitStack() as stack:
+            try:
+                paused = pause(self._runtime, target, self._stop_processes, self._remaining())
+                stopped, running = await stack.enter_async_context(paused)
+            except NodeMountsError as error:
+                error.add_note("Nothing was rewound. Client.rewind() and Client.promote() need no working sandbox.")
+                raise
             try:
                 if running:
                     raise self._busy_error(running, target)

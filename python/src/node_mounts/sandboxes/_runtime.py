@@ -9,17 +9,17 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from http import HTTPStatus
 from typing import Any, TypeVar
 
 import grpc
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError
+from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError, SandboxRequestError
 from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
-from .._mounts import ROOT_TARGET
 from .._reasons import Reason
 from .._types import Claim, Json
 from .._workspaces import warn_of_problems
@@ -35,7 +35,8 @@ from ._failures import (
     warn_of_lost_copies,
     with_reasons,
 )
-from ._paths import FILES_ENDPOINT, FilesCall
+from ._paths import FILES_ENDPOINT, FilesCall, check_path
+from ._report import REPORT_MARGIN, apply_report, monitor_environment
 from ._sdk import ports_of, result_of
 from ._session import Session
 from ._token import token_of
@@ -50,6 +51,8 @@ PREPARE_TIMEOUT = 60
 FIRST_RETRY_INTERVAL = 0.02
 # How often a reader of a process's output checks that its container still runs, in seconds.
 LOSS_CHECK_INTERVAL = 10
+# How long one attempt waits in the sandbox for the end of a rewind. That time counts against REPORT_MARGIN.
+MAX_PAUSE_WAIT = 2
 # The exit status of node-mounts-sandbox for an argument that it refuses.
 USAGE_ERROR = 2
 
@@ -115,7 +118,19 @@ class Runtime:
         self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
     ) -> ExecutionResult:
         """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
-        return await self.until_started(lambda: self._try(command, timeout, command_timeout, env, flags), timeout)
+        limit = command_timeout or timeout
+        try:
+            result = await self.until_started(lambda: self._try(command, limit, env, flags), timeout)
+        except NodeMountsError as error:
+            await self.session.name_takeover(error)
+            raise
+        if not result.timed_out:
+            return result
+        if not command_timeout:
+            raise command_timeout_error(timeout, result.stdout, result.stderr)
+        separator = "\n" if result.stderr and not result.stderr.endswith("\n") else ""
+        result.stderr += f"{separator}Command timed out after {limit:g} seconds"  # as in the SDK
+        return result
 
     async def until_started(self, attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
         """Repeats an attempt to start a process through `connector`, for as long as it is known not to have run."""
@@ -149,26 +164,45 @@ class Runtime:
         return result.stdout
 
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        """Sends a request to sandboxd's REST API. With a root, its paths and its files' owner are a command's."""
-        chown = None
-        if endpoint.startswith(FILES_ENDPOINT) and (method == "PUT" or ROOT_TARGET in self.session.required):
-            endpoint, chown = await self._plan(FilesCall(method, endpoint))
-        else:
+        """Sends a request to sandboxd's REST API. Its paths and the owner of its files are those of a command."""
+        if not endpoint.startswith(FILES_ENDPOINT):
             await self.prepare()
-        async with self.session.in_use():
-            with with_reasons():
-                response = await result_of(self.connector.send_request(method, endpoint, *args, **options))
-        if chown:
-            result = await self.run_tool(["runtime", "chown", "--", *chown], PREPARE_TIMEOUT)
+            return await self._request(method, endpoint, *args, **options)
+        call = FilesCall(method, endpoint)
+        plan = await self._plan(call.paths, call.follows_symlink)
+        try:
+            response = await self._request(
+                method, call.endpoint_with(plan["paths"], plan.get("mode")), *args, **options
+            )
+        except SandboxRequestError as error:
+            if call.expected_type and error.status_code == HTTPStatus.CONFLICT:
+                remedy = "Call files.read() for a file, and files.list() for a directory."
+                raise invalid_argument(
+                    "path", f"{call.paths[0]!r} is not a {call.expected_type}", None, remedy
+                ) from None
+            raise
+        if call.creates_files and "chown" in plan:
+            result = await self.run_tool(["runtime", "chown", "--", *plan["chown"]], PREPARE_TIMEOUT)
             if result.exit_code != 0:
                 raise launcher_error("WorkdirUnusable", result.stderr)
         return response
 
-    async def _plan(self, call: FilesCall) -> tuple[str, list[str] | None]:
-        """Prepares for a call. Returns its endpoint, and the arguments of the `runtime chown` that must follow it."""
-        flags = [f"--no-follow={not call.follows_symlink}", *(f"--resolve={path}" for path in call.paths)]
-        plan = json.loads(await self.prepare(flags=flags))
-        return call.endpoint_with(plan["paths"], plan.get("mode")), plan.get("chown") if call.creates_files else None
+    async def _request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
+        async with self.session.in_use():
+            with with_reasons():
+                return await result_of(self.connector.send_request(method, endpoint, *args, **options))
+
+    async def resolve(self, path: str) -> str:
+        """Returns the path by which sandboxd finds what this path means to a command."""
+        return str((await self._plan([path], follows_symlink=True))["paths"][0])
+
+    async def _plan(self, paths: Sequence[str], follows_symlink: bool) -> Json:
+        """Prepares for a call for files, and returns a filesPlan of internal/sandbox."""
+        for path in paths:
+            check_path(path)
+        flags = [f"--no-follow={not follows_symlink}", *(f"--resolve={path}" for path in paths)]
+        plan: Json = json.loads(await self.prepare(flags=flags))
+        return plan
 
     async def start(self, command: str, timeout: float, env: Environment, flags: Sequence[str], **options: Any) -> Any:
         await self.prepare(timeout)
@@ -201,17 +235,20 @@ class Runtime:
                 await self.raise_if_interrupted(error, pod)
             raise
 
-    async def _try(
-        self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
-    ) -> ExecutionResult:
+    async def _try(self, command: str, limit: float, env: Environment, flags: Sequence[str]) -> ExecutionResult:
+        """The sandbox ends the command at the limit. gRPC's deadline, at which all output is lost, comes later."""
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
-        wait = (command_timeout or timeout) / 2  # a rewind's refusal must arrive before gRPC's deadline
+        wait = min(limit / 2, MAX_PAUSE_WAIT)
         script, env = self._wrap(command, env, [*flags, "--truncate", f"--wait={wait:f}s"], marker)
+        env |= monitor_environment(self.session.entries, limit)
         pod = self._pod
-        result: ExecutionResult = await result_of(self._executor().run(script, timeout, command_timeout, env=env))
-        if command_timeout and result.timed_out:  # the SDK raises nothing for this timeout
+        deadline = limit + REPORT_MARGIN
+        result: ExecutionResult = await result_of(self._executor().run(script, deadline, deadline, env=env))
+        if result.timed_out:
             self._is_connected = False
-            await raise_if_lost(self.session, pod, command_timeout)
+            await raise_if_lost(self.session, pod, deadline)
+            return result.model_copy(update={"stderr": ""})
+        result = apply_report(result, marker, self.session.entries)
         if result.stderr == f"{marker}\n":
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:

@@ -1,22 +1,25 @@
 """One sandbox as Kubernetes sees it: its claim, its sleep, its mounts, their history, and their final save."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
 from .._api import CLAIMS, WORKSPACES, Api, Repeated, unless_not_found
 from .._bindings import Binding, Entries, without_template
-from .._errors import NodeMountsError, api_error, invalid_argument, mount_error
+from .._errors import MountError, NodeMountsError, api_error, invalid_argument, mount_error
 from .._export import Export
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
 from .._object_names import Names, is_claim_of_workspace, qualified
 from .._operations import Operations, Wait
 from .._retained import is_of_other_service
-from .._scope import claim_scope, find_access, is_same_user, list_bindings, list_related_bindings, read_pod
+from .._scope import find_access, is_same_user, read_pod
+from .._takeover import name_takeover
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
-from .._users import USER_LABEL, user_digest
+from ._container import instance_of
+from ._keys import Keys, check_not_withdrawn
 from ._lease import Lease, has_ended, has_expired
+from ._owners import bindings_of, check_user
 from ._request import (
     STARTING_LABEL,
     WORKDIR_LABEL,
@@ -31,29 +34,6 @@ from ._request import (
 from ._temporary import delete_released, find_temporary
 
 
-async def bindings_of(api: Api, claim: Json) -> list[Binding]:
-    """Returns all users' MountBindings for a claim and for its Pod."""
-    scope = claim_scope(claim, {})
-    return [Binding(o) for o in await list_bindings(api, scope) + await list_related_bindings(api, scope)]
-
-
-def check_user(claim: Json, bindings: Sequence[Binding], policy: str, user: str | None) -> None:
-    """The first user's processes may still run in a sandbox, and would get the keys and the files of a second."""
-    specs = [binding.object["spec"] for binding in bindings]
-    owners = {user_digest(spec["policy"], spec["user"]) for spec in specs if "user" in spec}
-    if created_for := claim["metadata"].get("labels", {}).get(USER_LABEL):
-        owners.add(created_for)
-    # A claim without an owner comes from another client, which may have given it to any user.
-    if (owners or {user_digest(policy, None)}) != {user_digest(policy, user)}:
-        raise not_this_users(claim)
-
-
-def not_this_users(claim: Json) -> NodeMountsError:
-    error = mount_error("PolicyDenied", f"the SandboxClaim {claim['metadata']['name']} is not this user's")
-    error.remedy = "Pass the user= and the policy= with which it was created, or have that claim deleted."
-    return error
-
-
 def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, workspace: str) -> Checkpoint:
     """Returns one of the checkpoints that the workspace "NAMESPACE/NAME" keeps."""
     if isinstance(desired, Checkpoint) and f"{desired.namespace}/{desired.workspace}" != workspace:
@@ -66,24 +46,8 @@ def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, works
     raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")
 
 
-def sandboxd_status(pod: Json) -> Json:
-    """Returns the status of sandboxd's container, which is the first unless another one names its port, or {}."""
-    containers = pod["spec"]["containers"]
-    serving = [c for c in containers if any(port.get("name") == "sandboxd-grpc" for port in c.get("ports", ()))]
-    name = (serving or containers)[0]["name"]
-    return next((status for status in pod["status"].get("containerStatuses", ()) if status["name"] == name), {})
-
-
-def instance_of(pod: Json) -> str | None:
-    """Identifies the running container of sandboxd."""
-    status = sandboxd_status(pod)
-    if "running" in status.get("state", {}) and "deletionTimestamp" not in pod["metadata"]:
-        return digest(status["containerID"])
-    return None
-
-
 @dataclass(frozen=True)
-class _SameMount(Mount):
+class SameMount(Mount):
     """Repeats an entry of another MountBinding."""
 
     _member = "entry"
@@ -110,6 +74,7 @@ class Session:
         self.name_seed: str = metadata["name" if is_claim_of_workspace(metadata["name"]) else "uid"]
         # While the sandbox may wake, the metadata of the Workspaces that a wake requires, by target.
         self._wakes_with: dict[str, Json] = {}
+        self._is_ending = False
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
         # The targets without which no command runs. Another client's unmount does not remove one.
@@ -198,18 +163,32 @@ class Session:
         for target, name in self.workspaces().items():
             if target in self.required and target not in self._wakes_with:
                 metadata = await self._read_workspace(api, target, {"name": self.names.to_object(name)})
-                self._wakes_with = self._wakes_with | {target: metadata}
+                self._wakes_with = self._wakes_with | {target: {"name": metadata["name"], "uid": metadata["uid"]}}
 
     async def _check_workspaces(self, api: Api) -> None:
         for target, metadata in self._wakes_with.items():
             await self._read_workspace(api, target, metadata)
 
+    async def _check_can_wake(self, api: Api) -> None:
+        """Raises an error if a workspace was deleted, or one of the Secrets that this object needs was withdrawn."""
+        required = {target: entry for target, entry in self.entries.items() if target in self.required}
+        for target, known in self._wakes_with.items():
+            metadata = await self._read_workspace(api, target, known)
+            if target == self._workdir:
+                check_not_withdrawn(metadata, required)
+        if self._is_ending:  # another thread is terminating the sandbox
+            raise self._ended()
+
+    def keys(self, timeout: float) -> Keys:
+        name = self.entries.get(self._workdir or "", {}).get("workspace", {}).get("name")
+        return Keys(self._call(timeout).api, self.claim.namespace, name)
+
     async def _read_workspace(self, api: Api, target: str, known: Json) -> Json:
-        """Returns the name and the UID of a Workspace. A later one of the same name is another conversation."""
+        """Returns the metadata of a Workspace. A later one of the same name is another conversation."""
         with unless_not_found():
-            metadata = (await api.get(WORKSPACES, self.claim.namespace, known["name"]))["metadata"]
+            metadata: Json = (await api.get(WORKSPACES, self.claim.namespace, known["name"]))["metadata"]
             if known.get("uid") in (None, metadata["uid"]) and "deletionTimestamp" not in metadata:
-                return {"name": metadata["name"], "uid": metadata["uid"]}
+                return metadata
         raise mount_error("WorkspaceNotFound", f"the sandbox's workspace {known['name']} was deleted", target)
 
     async def wake(self, timeout: float | None = None) -> None:
@@ -218,15 +197,13 @@ class Session:
             return
         timeout = timeout or self.request.ready_timeout
         api = self._call(timeout).api
-        await self._check_workspaces(api)
+        await self._check_can_wake(api)
 
         async def check(_: Session) -> None:
-            await self._check_workspaces(api)  # a MountBinding has only their names
-            if not self._wakes_with:  # another thread has terminated the sandbox
-                raise self._ended()
+            await self._check_can_wake(api)  # a MountBinding has only the workspaces' names
 
         # Without its template, an entry cannot create a workspace.
-        mounts = [_SameMount(t, without_template(entry)) for t, entry in self.entries.items() if t in self.required]
+        mounts = [SameMount(t, without_template(entry)) for t, entry in self.entries.items() if t in self.required]
         if_exists = IfExists.JOIN if is_claim_of_workspace(self.claim.name) else IfExists.FAIL
         request = replace(self.request, mounts=mounts, workdir=self._workdir, if_exists=if_exists, new_workspace=None)
         woken = await self.reopen(request, timeout, check)
@@ -298,7 +275,11 @@ class Session:
         """Returns the mounts that the sandbox has or needs, without those that a failed call has left behind."""
         bindings = await self.load(timeout)
         targets = self.required.union(t for binding in bindings for t in binding.entries if binding.is_in_place(t))
-        return [_SameMount(target, entry) for target, entry in self.entries.items() if target in targets]
+        return [SameMount(target, entry) for target, entry in self.entries.items() if target in targets]
+
+    async def name_takeover(self, error: BaseException) -> None:
+        names = map(self.names.to_object, self.workspaces().values())
+        await name_takeover(self._call(0).api, error, self.claim.namespace, names)
 
     async def sleep(self, seconds: float) -> None:
         await self._call(seconds).api.transport.sleep(seconds)
@@ -307,6 +288,11 @@ class Session:
         return self._call(0).api.transport.repeat(seconds, work)
 
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
+        await self.add_mounts(mounts, timeout)
+        await self.keys(timeout).allow({mount.target: mount.to_dict() for mount in mounts})
+
+    async def add_mounts(self, mounts: Sequence[Mount], timeout: float) -> None:
+        """The caller records the Secrets."""
         check_mounts(mounts)
         mounts = with_names(mounts, self.name_seed, self.user, self.names)
         if self._wakes_with:
@@ -337,10 +323,15 @@ class Session:
             raise invalid_argument("targets", "it is the workdir", self._workdir, "Call terminate() instead.")
         if ROOT_TARGET in targets:
             raise invalid_argument("targets", "it is the root", ROOT_TARGET, "Call terminate() instead.")
+        await self.notice_sleep(timeout)
+        if self.can_wake and self.lease.seems_over and await self.running_claim(timeout):
+            with suppress(MountError):  # the Pod of another client's wake may have these targets, or may lack them
+                await self.wake()
         # Even if the call fails because a process holds the mount, commands must run, so that one can end it.
         self.required = self.required.difference(targets)
         self._wakes_with = {target: known for target, known in self._wakes_with.items() if target not in targets}
-        await self.notice_sleep(timeout)
+        removed = {target: entry for target, entry in self.entries.items() if target in targets}
+        await self.keys(timeout).withdraw(removed, among=self.entries)
         async with self.awake():
             await self._call(timeout).unmount(self.claim, targets, self.user)
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
@@ -356,6 +347,7 @@ class Session:
     async def delete_claim(self, timeout: float) -> None:
         """Ends the sandbox for good, and notes what `finish` acts on."""
         call = self._call(timeout)
+        self._is_ending = True  # a wake now either fails, or already has the claim that this finds
         try:
             claim = await self.running_claim(timeout) or self.lease.object
             await self._check_workspaces(call.api)
@@ -469,6 +461,8 @@ class Session:
         """Returns the same mounts, with a nameless fork in place of each workspace."""
         call = self._call(timeout)
         mounts = {mount.target: mount for mount in await self.mounts_in_place(timeout)}
+        if self.lease.seems_over:
+            await self._check_can_wake(call.api)
         self.check_required()
         workspaces = {target: self.workspace_at(target) for target, mount in mounts.items() if is_copy(mount.to_dict())}
         chosen = {} if checkpoint is None else await self._resolve(checkpoint, timeout)

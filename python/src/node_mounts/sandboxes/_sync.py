@@ -1,10 +1,10 @@
-import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, overload
 
-from k8s_agent_sandbox.commands._process_handle import ProcessHandle
 from k8s_agent_sandbox.commands.command_executor import CommandExecutor
-from k8s_agent_sandbox.models import ExecutionResult, ProcessEvent, PtySize, SandboxConnectionConfig
+from k8s_agent_sandbox.models import (
+    SandboxConnectionConfig,
+)
 from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.sandbox_client import SandboxClient as SdkClient
 
@@ -15,104 +15,9 @@ from .._workspaces import log_progress
 from ._claims import END_TIMEOUT, Claims
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
-from ._runtime import Environment, Runtime, command_flags
 from ._sdk import default_connection
 from ._session import Session
-
-
-class _Connector:
-    """Stands in for the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
-
-    def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
-        # Callers drop a sandbox that can sleep, and do not close it.
-        weakref.finalize(self, lambda: run_blocking(runtime.close()))
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._runtime.connector, name)
-
-    def connect(self) -> Any:
-        run_blocking(self._runtime.prepare())
-        return self._runtime.connector.connect()
-
-    def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        response = run_blocking(self._runtime.send_request(method, endpoint, *args, **options))
-        if options.get("stream"):  # the download continues until the SDK closes the response
-            release, close = self._runtime.session.lease.hold(), response.close
-
-            def release_and_close() -> None:
-                release()
-                close()
-
-            response.close = release_and_close
-        return response
-
-    def close(self) -> None:
-        run_blocking(self._runtime.close())
-
-
-class _Process(ProcessHandle):
-    """Keeps the sandbox awake until its exit has been read, or it is closed or dropped."""
-
-    def __init__(self, started: ProcessHandle, commands: "_Commands") -> None:
-        vars(self).update(vars(started))
-        self._commands = commands  # which keeps the connection open
-        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
-        self._monitor = commands._runtime.monitor_container()
-
-    def events(self) -> Iterator[ProcessEvent]:
-        stop_monitor = self._monitor.on_loss(self.close)
-        try:
-            for event in super().events():
-                if event.type == "exit":
-                    self._release()
-                    run_blocking(self._monitor.check_exit(event.exit_code))
-                yield event
-        except RuntimeError as error:
-            self._release()
-            run_blocking(self._monitor.raise_if_interrupted(error))
-            raise
-        finally:
-            stop_monitor()
-
-    def close(self) -> None:
-        self._release()
-        super().close()
-
-
-class _Commands(CommandExecutor):
-    """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
-
-    def __init__(self, sandbox: "Sandbox", runtime: Runtime) -> None:
-        super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
-        self._runtime = runtime
-
-    def run(
-        self,
-        command: str,
-        timeout: int = 60,
-        command_timeout: float | None = None,
-        *,
-        env: Environment = None,
-        cwd: str | None = None,
-        run_as: str | int | None = None,
-    ) -> ExecutionResult:
-        """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
-        return run_blocking(self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as)))
-
-    def start(
-        self,
-        command: str,
-        timeout: float = 60,
-        *,
-        env: Environment = None,
-        cwd: str | None = None,
-        run_as: str | int | None = None,
-        pty: PtySize | None = None,
-    ) -> Any:
-        """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
-        started = run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
-        return _Process(started, self)
+from ._sync_parts import Commands, Connector, Files, Watcher
 
 
 class Sandbox(SdkSandbox):
@@ -131,10 +36,11 @@ class Sandbox(SdkSandbox):
         self._session = session
         super().__init__(session.claim.name, session.sandbox_name, session.claim.namespace, **options)
         self._runtime = claims.new_runtime(session)
-        connector: Any = _Connector(self._runtime)
-        for part in (self, self._commands, self.files, self.watcher):
-            assert part is not None
-            part.connector = connector
+        connector: Any = Connector(self._runtime)
+        assert self._commands is not None
+        self.connector = self._commands.connector = connector
+        self._files = Files(connector, self.tracer, self.trace_service_name, file_config=options.get("file_config"))
+        self._watcher = Watcher(connector, self.tracer, self.trace_service_name)
 
     @property
     def sandbox_id(self) -> str:
@@ -156,14 +62,17 @@ class Sandbox(SdkSandbox):
         return super().get_sandbox_name_hash()
 
     @property
-    def commands(self) -> _Commands:
+    def commands(self) -> Commands:
         """Runs commands in the sandbox, and wakes the sandbox if it sleeps.
 
         `commands.run(command)` waits for the command, and returns its output and exit code. `commands.start(command)`
         returns a handle to the running process. Both accept `env` for additional environment variables, `cwd` for
         another directory, and `run_as` for another user (only if the container runs as root).
+
+        After `timeout` seconds, `run` kills the command and raises `CommandTimeoutError`, which has the output so far.
+        With `command_timeout` in its place, `run` returns that output in a result whose `timed_out` is true.
         """
-        return _Commands(self, self._runtime)
+        return Commands(self, self._runtime)
 
     @property
     def workspaces(self) -> Mapping[str, str]:
@@ -364,6 +273,9 @@ class SandboxClient(SdkClient[Sandbox]):
 
     Without `connection_config`, a client inside the cluster connects to the Pod's address, and a client outside uses
     `kubectl port-forward`.
+
+    Leaving the client's `with` block ends the sandboxes that this client has created, unless they have an
+    `idle_timeout` or a `claim_name`. It never ends a sandbox that the client has only joined.
     """
 
     sandbox_class = Sandbox
@@ -408,6 +320,7 @@ class SandboxClient(SdkClient[Sandbox]):
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
         idle_timeout: int | None = None,
+        replace: bool = False,
         **options: Any,
     ) -> Sandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
@@ -417,7 +330,9 @@ class SandboxClient(SdkClient[Sandbox]):
         `sandbox_ready_timeout` is in seconds.
 
         All calls whose working directory is the same workspace get the same sandbox. If that sandbox is already
-        running, new mounts are added immediately, and the other arguments apply to its next Pod.
+        running, mounts are added and removed immediately, and the other arguments apply to its next Pod. If the mounts
+        need a new Pod, for example because the call omits a Secret, the call fails with the reason
+        `ReplacementRequired`. With `replace=True`, it ends the running Pod and its processes instead.
 
         With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
         a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes.
@@ -425,7 +340,9 @@ class SandboxClient(SdkClient[Sandbox]):
         Raises `MountError` if a mount fails. A failed call releases the claim that it created.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
-        creation = self._claims.create(warmpool, namespace, sandbox_ready_timeout, labels, **options)
+        creation = self._claims.create(
+            warmpool, namespace, sandbox_ready_timeout, labels, may_replace=replace, **options
+        )
         sandbox: Sandbox = run_blocking(creation)
         return sandbox
 
@@ -450,10 +367,22 @@ class SandboxClient(SdkClient[Sandbox]):
         """
         return run_blocking(self._claims.names(namespace, label_selector, user))
 
-    def delete_sandbox(self, claim_name: str, namespace: str | None = None, *, user: str | None = None) -> None:
+    def delete_sandbox(  # type: ignore[override]  # the SDK's method returns None
+        self, claim_name: str, namespace: str | None = None, *, user: str | None = None
+    ) -> bool:
         """Ends a sandbox by its claim name, waits for the final saves, and purges its temporary workspaces.
 
-        If the call or the client sets `user`, the sandbox must belong to that user. As in the SDK, a failure is logged
-        and not raised.
+        If the call or the client sets `user`, the sandbox must belong to that user. Returns `False` with a warning if
+        there is no such claim. After a failure it also returns `False`, and logs the error as the SDK does.
         """
-        run_blocking(self._claims.delete(claim_name, namespace, user))
+        return run_blocking(self._claims.delete(claim_name, namespace, user))
+
+    def delete_all(self) -> None:
+        """Ends the sandboxes that this client has created, except for those with an `idle_timeout`."""
+        run_blocking(self._claims.end_own(including_named=True))
+
+    def __exit__(self, *exception: Any) -> None:
+        try:
+            run_blocking(self._claims.end_own(including_named=False))
+        finally:
+            super().__exit__(*exception)

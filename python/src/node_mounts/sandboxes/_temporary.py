@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from .._api import BINDINGS, CLAIMS, WORKSPACES, Api, unless_not_found
 from .._bindings import Binding, may_be_temporary
 from .._errors import timeout_error
-from .._object_names import Names
+from .._object_names import Names, ObjectName
 from .._operations import Operations
 from .._retained import until_deleted
 from .._scope import OWNER_LABEL, find_access, is_same_user
@@ -25,25 +25,39 @@ async def find_temporary(call: Operations, namespace: str, entries: Iterable[Jso
 
 
 async def delete_released(api: Api, ended: Claim, uids: dict[str, str], owner: Names) -> None:
-    """Deletes the workspaces that a claim has released, except those that continue in another Pod or sandbox."""
+    """Deletes the workspaces that a claim has released, except those that continue in another Pod or sandbox.
+
+    If the workdir is among them, a later claim of the same name is no other sandbox: it is a wake, which ends too.
+    """
     if not uids:
         return
-    requested = await _requested_by_others(api, ended, owner)
-    unused = []
-    for o in await _read(api, ended.namespace, uids.keys() - requested):
-        is_same_object = o["metadata"]["uid"] == uids[o["metadata"]["name"]]
-        if is_same_object and "writer" not in o["status"]:
-            unused.append(o)
-    await _delete(api, unused)
-
-
-async def _requested_by_others(api: Api, ended: Claim, owner: Names) -> set[str]:
-    """Returns the workspaces of the user's other sandboxes. A Workspace's status omits a sandbox that waits for it."""
+    workspaces = [o for o in await _read(api, ended.namespace, uids) if o["metadata"]["uid"] in uids.values()]
     claims = await api.list(CLAIMS, ended.namespace, f"{USER_LABEL}={user_digest(owner.policy, owner.user)}")
-    others = {claim["metadata"]["uid"] for claim in claims} - {ended.uid}
-    if not others:
+    workdir = next((name for name in uids if owner.to_claim(ObjectName(name)) == ended.name), None)
+    wakes = [claim for claim in claims if workdir and claim["metadata"]["name"] == ended.name]
+    others = {claim["metadata"]["uid"] for claim in claims if claim not in wakes} - {ended.uid}
+    requested = await _requested_by(api, ended.namespace, others)
+    own_pods = {claim.get("status", {}).get("sandbox", {}).get("name", "") for claim in wakes}
+
+    def is_unused(o: Json) -> bool:
+        is_in_other_pod = "writer" in o["status"] and o["status"].get("podName") not in own_pods
+        return o["metadata"]["name"] not in requested and not is_in_other_pod
+
+    unused = list(filter(is_unused, workspaces))
+    for o in unused:
+        await api.delete(WORKSPACES, o)
+    # No wake succeeds from now on, so an earlier one has its claim.
+    if any(o["metadata"]["name"] == workdir for o in unused):
+        with unless_not_found():
+            await api.delete(CLAIMS, await api.get(CLAIMS, ended.namespace, ended.name))
+    await _until_purged(api, unused)
+
+
+async def _requested_by(api: Api, namespace: str, claim_uids: Collection[str]) -> set[str]:
+    """Returns the workspaces of these sandboxes. A Workspace's status omits a sandbox that waits for it."""
+    if not claim_uids:
         return set()
-    bindings = map(Binding, await api.list(BINDINGS, ended.namespace, f"{OWNER_LABEL} in ({','.join(others)})"))
+    bindings = map(Binding, await api.list(BINDINGS, namespace, f"{OWNER_LABEL} in ({','.join(claim_uids)})"))
     return {name for binding in bindings for name in binding.workspaces(binding.entries).values()}
 
 
@@ -53,7 +67,9 @@ async def delete_generated(api: Api, namespace: str, names: Collection[str]) -> 
     if len(found) < len(names):  # the controller may be about to create the others
         await api.transport.sleep(SETTLE_TIME)
         found = await _read(api, namespace, names)
-    await _delete(api, found)
+    for o in found:
+        await api.delete(WORKSPACES, o)
+    await _until_purged(api, found)
 
 
 async def _read(api: Api, namespace: str, names: Iterable[str]) -> list[Json]:
@@ -64,10 +80,8 @@ async def _read(api: Api, namespace: str, names: Iterable[str]) -> list[Json]:
     return found
 
 
-async def _delete(api: Api, workspaces: Collection[Json]) -> None:
-    """Asks for no purge, which would wait for a parent's forks. The controller purges a temporary workspace anyway."""
-    for o in workspaces:
-        await api.delete(WORKSPACES, o)
+async def _until_purged(api: Api, workspaces: Collection[Json]) -> None:
+    """The controller purges a temporary workspace unasked. A request for that would wait for a parent's forks."""
     for o in workspaces:
         if await until_deleted(api, WORKSPACES, o):
             raise timeout_error("InProgress", f"the temporary workspace {o['metadata']['name']} is not purged yet")

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 from kubernetes import config
 from lab import NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, output, until
-from node_mounts import Client, Empty, NodeMountsError
+from node_mounts import Client, Empty, NodeMountsError, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 from node_mounts.sandboxes._runtime import LOSS_CHECK_INTERVAL
 from roots import applied, cold_pool, image, pod_template, start_daemon
@@ -110,7 +110,8 @@ def test_a_timeout_a_full_workspace_and_its_holder_are_named(sandboxes, ada):
         sandbox.commands.run("sleep 1000", timeout=2)
     with pytest.raises(RuntimeError, match="404 Not Found: .*/absent"):
         sandbox.files.read("absent")
-    assert "No space left" in sandbox.commands.run("cat /dev/zero >large").stderr
+    with pytest.warns(WorkspaceWarning, match="NoSpace"):
+        assert "No space left" in sandbox.commands.run("cat /dev/zero >large").stderr
     with fails("NoSpace", "is full.*size="):
         sandbox.files.write("more", bytes(4 << 20))
     second = sandboxes.create_sandbox(POOL, user=ada.name)

@@ -13,7 +13,7 @@ import k8s_agent_sandbox
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, claims, expire, get, kubectl, output, until
-from node_mounts import Client, Home, NodeMountsError, PolicyDeniedError, Workspace
+from node_mounts import Client, Home, InvalidArgumentError, NodeMountsError, PolicyDeniedError, Workspace
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
 
@@ -63,7 +63,7 @@ def test_commands_have_the_current_keys_and_files_do_not(sandboxes, ada):
 
     output(sandbox, "ln -s ../keys/API_KEY link; test -s link")
     for path in ("link", "keys/API_KEY", "/home/keys/API_KEY"):
-        with pytest.raises(SandboxRequestError):
+        with pytest.raises((InvalidArgumentError, SandboxRequestError)):
             sandbox.files.read(path)
     assert ada.key not in output(sandbox, "cat /proc/1/environ /proc/1/cmdline /proc/$$/cmdline")
     assert ada.key not in kubectl("get", "pods,events,mountbindings,sandboxclaims,sandboxes,workspaces", "-o", "yaml")
@@ -162,3 +162,4 @@ os.kill(os.getpid(), 9)"""
     assert output(sandboxes.create_sandbox(POOL, **ada.call), "cat work") == "unsaved"
     [after] = claims()
     assert after["spec"]["lifecycle"]["shutdownTime"] > before["spec"]["lifecycle"]["shutdownTime"]
+    assert sandboxes.delete_sandbox(name)

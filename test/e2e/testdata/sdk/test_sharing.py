@@ -42,22 +42,21 @@ def test_another_services_binding_cannot_have_a_workspace_purged(sandboxes, ada)
     assert ada.workspaces() == {"app", "kept"}
 
 
-def test_a_wake_gives_no_keys_to_a_later_call_that_omits_them(sandboxes, ada):
-    old = SandboxClient(**OPTIONS, idle_timeout=3600).create_sandbox(POOL, **ada.call)
-    new = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
-    new.suspend()
-    assert output(old, "echo $API_KEY") == ada.key
+def test_a_wake_does_not_join_a_pod_with_keys_that_it_has_not_asked_for(sandboxes, ada):
+    without_keys = SandboxClient(**OPTIONS, idle_timeout=3600).create_sandbox(POOL, user=ada.name, mounts=[ada.app])
+    without_keys.suspend()
+    new = sandboxes.create_sandbox(POOL, **ada.call)
     with pytest.raises(NodeMountsError, match="TargetTaken: keys"):
-        new.commands.run("touch ran")
-    assert output(old, "ls") == ""
-    assert output(sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app]), "echo $API_KEY") == ""
+        without_keys.commands.run("touch ran")
+    assert output(new, "ls") == ""
+    assert output(sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app], replace=True), "echo $API_KEY") == ""
 
 
 def test_no_process_keeps_the_keys_of_an_omitted_secret_whose_mount_has_failed(sandboxes, ada):
     output(sandboxes.create_sandbox(POOL, **ada.call), "sleep 1000 >/dev/null 2>&1 &")
     kubectl("label", "secret", f"{ada.name}-keys", "mounts.datalayer.io/mountable-")
     until(lambda: "Failed" in kubectl("get", "mountbindings", "-o", "jsonpath={.items[*].status.mounts[*].state}"))
-    without_keys = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
+    without_keys = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app], replace=True)
     assert ada.key not in without_keys.commands.run("cat /proc/*/environ").stdout
 
 
@@ -74,7 +73,7 @@ def test_suspend_keeps_the_copy_of_a_later_call(sandboxes, ada):
 def test_a_call_that_needs_another_pod_reports_the_lost_copies(sandboxes, ada):
     sandboxes.create_sandbox(POOL, user=ada.name, mounts=[KEYS, COPY, Empty("omitted", size="16Mi"), ada.app])
     with pytest.warns(WorkspaceWarning, match="ChangesLost: copy"), pytest.warns(match="ChangesLost: omitted"):
-        sandboxes.create_sandbox(POOL, user=ada.name, mounts=[COPY, ada.app])
+        sandboxes.create_sandbox(POOL, user=ada.name, mounts=[COPY, ada.app], replace=True)
 
 
 def test_a_call_that_needs_another_pod_deletes_no_volumes(sandboxes, ada):
@@ -83,5 +82,5 @@ def test_a_call_that_needs_another_pod_deletes_no_volumes(sandboxes, ada):
     volume = {"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}
     kubectl("patch", "sandboxclaim", name, "--type=merge", "-p", json.dumps({"spec": {"volumeClaimTemplates": [volume]}}))
     with pytest.raises(NodeMountsError, match="would delete the volumes"):
-        sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app])
+        sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app], replace=True)
     assert "volumeClaimTemplates" in get("sandboxclaim", name)["spec"]

@@ -102,9 +102,9 @@ def test_other_options_apply_to_the_next_pod(ada):
 def test_other_mounts_apply_at_once(ada):
     old = replica(ada)
     output(old, "touch work; cat ../keys/API_KEY; sleep 1000 >/dev/null 2>&1 &")
-    without_keys = replica(ada, mounts=[ada.app])
+    without_keys = replica(ada, mounts=[ada.app], replace=True)
     assert ada.key not in without_keys.commands.run("env; cat ../keys/API_KEY /proc/*/environ").stdout
-    with pytest.raises(NodeMountsError, match="NotMounted: keys"):
+    with pytest.raises(NodeMountsError, match="SecretWithdrawn: keys"):
         old.commands.run("true")
     assert output(without_keys, "echo * $API_KEY") == "work"
 
@@ -116,7 +116,7 @@ def test_other_mounts_apply_at_once(ada):
     assert output(replica(ada), "echo /home/* $API_KEY") == f"/home/app /home/keys {ada.key}"
     assert (output(old, "ls"), old.instance_id()) == ("work", instance)
 
-    moved = replica(ada, mounts=[KEYS, replace(ada.app, target="moved")])
+    moved = replica(ada, mounts=[KEYS, replace(ada.app, target="moved")], replace=True)
     with pytest.raises(NodeMountsError, match="NotMounted: app"):
         old.commands.run("true")
     assert output(moved, "echo $PWD/*") == "/home/moved/work"

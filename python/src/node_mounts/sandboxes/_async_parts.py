@@ -1,0 +1,149 @@
+"""The commands, files and watcher of a sandbox for asyncio. They pass the SDK's calls on to a Runtime."""
+
+import asyncio
+import weakref
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from typing import Any
+
+from k8s_agent_sandbox.async_sandbox import AsyncSandbox as SdkSandbox
+from k8s_agent_sandbox.commands._process_handle import AsyncProcessHandle
+from k8s_agent_sandbox.commands.async_command_executor import AsyncCommandExecutor
+from k8s_agent_sandbox.files.async_filesystem import AsyncFilesystem
+from k8s_agent_sandbox.models import (
+    ExecutionResult,
+    FileEntry,
+    FileEvent,
+    ProcessEvent,
+    PtySize,
+)
+from k8s_agent_sandbox.watcher.async_file_watcher import AsyncFileWatcher
+
+from ._failures import is_closed_locally
+from ._paths import ListingConnector
+from ._runtime import Environment, Runtime, command_flags
+
+
+def _close_soon(loop: asyncio.AbstractEventLoop, runtime: Runtime) -> None:
+    """The garbage collector calls this, in any thread."""
+    with suppress(RuntimeError):  # the event loop is closed
+        loop.call_soon_threadsafe(lambda: loop.create_task(runtime.close()))
+
+
+class Connector:
+    """Replaces the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        weakref.finalize(self, _close_soon, asyncio.get_running_loop(), runtime)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._runtime.connector, name)
+
+    async def connect(self) -> Any:
+        await self._runtime.prepare()
+        return await self._runtime.connector.connect()
+
+    async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
+        response = await self._runtime.send_request(method, endpoint, *args, **options)
+        if options.get("stream"):  # the download continues until the SDK closes the response
+            release, close = self._runtime.session.lease.hold(), response.aclose
+
+            async def release_and_close() -> None:
+                release()
+                await close()
+
+            response.aclose = release_and_close
+        return response
+
+    async def close(self) -> None:
+        await self._runtime.close()
+
+
+class Files(AsyncFilesystem):
+    async def list(self, path: str, timeout: int = 60) -> list[FileEntry]:
+        """Lists a directory."""
+        connector: Any = ListingConnector(self.connector, path)
+        entries: list[FileEntry] = await AsyncFilesystem(connector, self.tracer, self.trace_service_name).list(
+            path, timeout
+        )
+        return entries
+
+
+class Watcher(AsyncFileWatcher):
+    async def watch(self, path: str = ".", recursive: bool = False) -> AsyncIterator[FileEvent]:
+        """Yields the changes in a directory."""
+        connector: Any = self.connector
+        events: Any = super().watch(await connector._runtime.resolve(path), recursive)
+        async with aclosing(events):
+            async for event in events:
+                yield event
+
+
+class _Process(AsyncProcessHandle):
+    """Keeps the sandbox awake until the process's exit has been read, or the handle is closed or dropped."""
+
+    def __init__(self, started: AsyncProcessHandle, commands: "Commands") -> None:
+        vars(self).update(vars(started))
+        self._commands = commands  # which keeps the connection open
+        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+        self._monitor = commands._runtime.monitor_container()
+
+    async def events(self) -> AsyncIterator[ProcessEvent]:
+        stop_monitor = self._monitor.on_loss(self.close)
+        try:
+            async for event in super().events():
+                if event.type == "exit":
+                    self._release()
+                    await self._monitor.check_exit(event.exit_code)
+                yield event
+        except RuntimeError as error:
+            self._release()
+            await self._monitor.raise_if_interrupted(error)
+            raise
+        except asyncio.CancelledError as error:
+            if is_closed_locally(error):
+                self._release()
+                await self._monitor.raise_if_lost()
+            raise
+        finally:
+            stop_monitor()
+
+    async def close(self) -> None:
+        self._release()
+        await super().close()
+
+
+class Commands(AsyncCommandExecutor):
+    """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
+
+    def __init__(self, sandbox: SdkSandbox, runtime: Runtime) -> None:
+        super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
+        self._runtime = runtime
+
+    async def run(
+        self,
+        command: str,
+        timeout: int = 60,
+        command_timeout: float | None = None,
+        *,
+        env: Environment = None,
+        cwd: str | None = None,
+        run_as: str | int | None = None,
+    ) -> ExecutionResult:
+        """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
+        return await self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as))
+
+    async def start(
+        self,
+        command: str,
+        timeout: float = 60,
+        *,
+        env: Environment = None,
+        cwd: str | None = None,
+        run_as: str | int | None = None,
+        pty: PtySize | None = None,
+    ) -> Any:
+        """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
+        started = await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
+        return _Process(started, self)

@@ -1,0 +1,39 @@
+"""Learns of a command's timeout and of full copies. internal/sandbox/runtime_monitor.go is the other side."""
+
+import json
+import warnings
+
+from k8s_agent_sandbox.models import ExecutionResult
+
+from .._bindings import Entries
+from .._errors import WorkspaceWarning, mount_error
+from ._request import is_copy
+
+MONITOR_VARIABLE = "NODE_MOUNTS_MONITOR"
+# How long after a command's timeout its output may arrive, in seconds.
+REPORT_MARGIN = 5
+# The exit code of a command that has timed out, as in the SDK and timeout(1).
+TIMED_OUT = 124
+
+
+def monitor_environment(entries: Entries, timeout: float) -> dict[str, str]:
+    copies = [target for target, entry in entries.items() if is_copy(entry)]
+    return {MONITOR_VARIABLE: json.dumps({"timeoutSeconds": timeout, "copies": copies})}
+
+
+def apply_report(result: ExecutionResult, marker: str, entries: Entries) -> ExecutionResult:
+    """Removes the report from the end of a command's stderr, and warns of the copies that were full."""
+    stderr, found, text = result.stderr.rpartition(marker + "{")
+    if not found:
+        return result
+    try:
+        report = json.loads("{" + text)
+        full = [target for target in entries if target in report.get("full", ())]
+    except (ValueError, TypeError, RecursionError):  # code in the sandbox can write there
+        return result
+    for target in full:
+        problem = mount_error("NoSpace", "it was full during a command, whose writes may have failed", target)
+        problem.remedy = "Delete some files, or mount it with a larger size=. Then repeat the command."
+        warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+    timeout = {"timed_out": True, "exit_code": TIMED_OUT} if report.get("timedOut") else {}
+    return result.model_copy(update={"stderr": stderr} | timeout)

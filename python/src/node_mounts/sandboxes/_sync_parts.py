@@ -1,0 +1,131 @@
+"""The commands, files and watcher of a blocking sandbox. They pass the SDK's calls on to a Runtime."""
+
+import weakref
+from collections.abc import Iterator
+from typing import Any
+
+from k8s_agent_sandbox.commands._process_handle import ProcessHandle
+from k8s_agent_sandbox.commands.command_executor import CommandExecutor
+from k8s_agent_sandbox.files.filesystem import Filesystem
+from k8s_agent_sandbox.models import (
+    ExecutionResult,
+    FileEntry,
+    FileEvent,
+    ProcessEvent,
+    PtySize,
+)
+from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
+from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
+
+from .._sync import run_blocking
+from ._paths import ListingConnector
+from ._runtime import Environment, Runtime, command_flags
+
+
+class Connector:
+    """Stands in for the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        # Callers drop a sandbox that can sleep, and do not close it.
+        weakref.finalize(self, lambda: run_blocking(runtime.close()))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._runtime.connector, name)
+
+    def connect(self) -> Any:
+        run_blocking(self._runtime.prepare())
+        return self._runtime.connector.connect()
+
+    def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
+        response = run_blocking(self._runtime.send_request(method, endpoint, *args, **options))
+        if options.get("stream"):  # the download continues until the SDK closes the response
+            release, close = self._runtime.session.lease.hold(), response.close
+
+            def release_and_close() -> None:
+                release()
+                close()
+
+            response.close = release_and_close
+        return response
+
+    def close(self) -> None:
+        run_blocking(self._runtime.close())
+
+
+class Files(Filesystem):
+    def list(self, path: str, timeout: int = 60) -> list[FileEntry]:
+        """Lists a directory."""
+        connector: Any = ListingConnector(self.connector, path)
+        return Filesystem(connector, self.tracer, self.trace_service_name).list(path, timeout)
+
+
+class Watcher(FileWatcher):
+    def watch(self, path: str = ".", recursive: bool = False) -> Iterator[FileEvent]:
+        """Yields the changes in a directory."""
+        connector: Any = self.connector
+        yield from super().watch(run_blocking(connector._runtime.resolve(path)), recursive)
+
+
+class _Process(ProcessHandle):
+    """Keeps the sandbox awake until its exit has been read, or it is closed or dropped."""
+
+    def __init__(self, started: ProcessHandle, commands: "Commands") -> None:
+        vars(self).update(vars(started))
+        self._commands = commands  # which keeps the connection open
+        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+        self._monitor = commands._runtime.monitor_container()
+
+    def events(self) -> Iterator[ProcessEvent]:
+        stop_monitor = self._monitor.on_loss(self.close)
+        try:
+            for event in super().events():
+                if event.type == "exit":
+                    self._release()
+                    run_blocking(self._monitor.check_exit(event.exit_code))
+                yield event
+        except RuntimeError as error:
+            self._release()
+            run_blocking(self._monitor.raise_if_interrupted(error))
+            raise
+        finally:
+            stop_monitor()
+
+    def close(self) -> None:
+        self._release()
+        super().close()
+
+
+class Commands(CommandExecutor):
+    """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
+
+    def __init__(self, sandbox: SdkSandbox, runtime: Runtime) -> None:
+        super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
+        self._runtime = runtime
+
+    def run(
+        self,
+        command: str,
+        timeout: int = 60,
+        command_timeout: float | None = None,
+        *,
+        env: Environment = None,
+        cwd: str | None = None,
+        run_as: str | int | None = None,
+    ) -> ExecutionResult:
+        """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
+        return run_blocking(self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as)))
+
+    def start(
+        self,
+        command: str,
+        timeout: float = 60,
+        *,
+        env: Environment = None,
+        cwd: str | None = None,
+        run_as: str | int | None = None,
+        pty: PtySize | None = None,
+    ) -> Any:
+        """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
+        started = run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
+        return _Process(started, self)
