@@ -98,7 +98,8 @@ func becomesFull(ctx context.Context, dir string) bool {
 			return false
 		}
 		free := float64(fs.Bavail) * float64(fs.Bsize)
-		if free < minFreeBytes || (fs.Files > 0 && fs.Ffree < minFreeInodes) {
+		lacksInodes := fs.Files > 0 && fs.Ffree < minFreeInodes // some filesystems count none
+		if free < minFreeBytes || lacksInodes {
 			return true
 		}
 		if isLast {
