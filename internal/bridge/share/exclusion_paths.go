@@ -52,9 +52,6 @@ func (r pathResolver) patterns(text string) ([]string, error) {
 	for i, pattern := range patterns {
 		// A final slash restricts a pattern to directories, but shells also complete the name of a symlink with one.
 		isOnlyWildcards := strings.Trim(path.Base(pattern), "*") == ""
-		if !strings.HasSuffix(text, "/") {
-			continue
-		}
 		if isOnlyWildcards || r.isDir(pattern) {
 			patterns[i] += "/"
 		}

@@ -223,9 +223,15 @@ def invalid_argument(
     return error
 
 
+def warn(problem: NodeMountsError | str) -> None:
+    """Warns each time. warnings.warn shows a text once in a process, and so only for the first user of a service."""
+    warning = UserWarning(problem) if isinstance(problem, str) else WorkspaceWarning(problem)
+    warnings.warn_explicit(warning, type(warning), "node_mounts", 0, module="node_mounts")
+
+
 def warn_nothing_deleted(message: str, remedy: str) -> None:
     """Follows a deletion that has found nothing. That is no error, because a retry finds nothing too."""
-    warnings.warn(f"nothing was deleted: {plain_text(message)}\nhint: {remedy}", stacklevel=1)
+    warn(f"nothing was deleted: {plain_text(message)}\nhint: {remedy}")
 
 
 def check_types(argument: str, values: Sequence[object], types: type | tuple[type, ...], remedy: str) -> None:

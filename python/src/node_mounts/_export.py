@@ -9,7 +9,6 @@ import random
 import secrets
 import tempfile
 import time
-import warnings
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
@@ -20,7 +19,7 @@ from urllib.parse import urlencode
 
 from ._api import EXPORTS, Api
 from ._checkpoints import parse_checkpoint, select_checkpoint
-from ._errors import ApiError, WorkspaceWarning, api_error, invalid_argument, mount_error, timeout_error
+from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error, warn
 from ._object_names import Names, object_name
 from ._scope import find_access, split_name
 from ._types import Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
@@ -85,7 +84,7 @@ class Export:
     def _warn_of_upstream(self, result: Json) -> None:
         if message := result.get("upstream"):
             _, name, _ = self._source()
-            warnings.warn(WorkspaceWarning(mount_error("UpstreamChanges", f"{name}: {message}")), stacklevel=1)
+            warn(mount_error("UpstreamChanges", f"{name}: {message}"))
 
     async def write(self, to: Output, path: str | None, git: bool) -> str | None:
         if path is None:

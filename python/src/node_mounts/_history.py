@@ -2,7 +2,6 @@
 
 import re
 import time
-import warnings
 from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,9 +13,9 @@ from ._errors import (
     NodeMountsError,
     ParentChangedError,
     WaitTimeoutError,
-    WorkspaceWarning,
     invalid_argument,
     mount_error,
+    warn,
 )
 from ._object_names import Names, ObjectName, qualified
 from ._scope import split_name
@@ -331,7 +330,7 @@ def _warn_of_drops(o: Json, since: Json) -> None:
     dropped = o["status"].get("droppedCheckpoints")
     if dropped and dropped["lastDroppedAt"] >= since.get("savedAt", ""):  # the API's times sort as text
         message = f"workspace {o['metadata']['name']}: checkpoints were dropped for space, {dropped['count']} in all"
-        warnings.warn(WorkspaceWarning(mount_error("CheckpointsDropped", message)), stacklevel=1)
+        warn(mount_error("CheckpointsDropped", message))
 
 
 def _is_observed(o: Json) -> bool:

@@ -2,12 +2,11 @@
 
 import math
 import secrets
-import warnings
 from datetime import timedelta
 
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
 from ._checkpoints import select_checkpoint
-from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, plain_text, timeout_error
+from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, plain_text, timeout_error, warn
 from ._history import History
 from ._object_names import Names, ObjectName, qualified
 from ._retained import Deletion, check_owner, until_deleted, warn_of_missing
@@ -65,7 +64,7 @@ class Snapshots:
                     o = await self._api.create(SNAPSHOTS, metadata, spec)
                 elif name is not None:  # a generated name is found only after a lost response
                     message = f"the snapshot {name!r} exists, and may lack later changes: pass another name= for those"
-                    warnings.warn(message, stacklevel=1)
+                    warn(message)
                 break
         return await self._until_stored(o)
 

@@ -2,12 +2,11 @@
 
 import hashlib
 import time
-import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from ._api import BINDINGS, CLAIMS, RETAINED, SNAPSHOTS, WORKSPACES, Api, Resource, ready_condition
-from ._errors import ApiError, NodeMountsError, invalid_argument, timeout_error, warn_nothing_deleted
+from ._errors import ApiError, NodeMountsError, invalid_argument, timeout_error, warn, warn_nothing_deleted
 from ._object_names import Names
 from ._retained import Deletion, request_purge, until_deleted
 from ._types import Json
@@ -58,7 +57,7 @@ class Users:
                 raise
             # Authorization comes first, so only discovery shows whether the resource exists.
             if error.reason == "Forbidden" and await _is_installed(self._api, CLAIMS):
-                warnings.warn(f"the user's sandboxes, if any, keep running: {error.message}", stacklevel=1)
+                warn(f"the user's sandboxes, if any, keep running: {error.message}")
             return []
 
     async def delete(self, user: str, namespace: str | None) -> bool:

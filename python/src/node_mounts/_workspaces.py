@@ -2,7 +2,6 @@
 
 import logging
 import time
-import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -13,11 +12,11 @@ from ._api import BINDINGS, CLAIMS, RETAINED, WORKSPACES, Api, find_condition, r
 from ._bindings import Binding, needs_existing_workspace
 from ._errors import (
     ApiError,
-    WorkspaceWarning,
     invalid_argument,
     mount_error,
     plain_text,
     timeout_error,
+    warn,
     warn_nothing_deleted,
 )
 from ._mounts import Workspace
@@ -269,9 +268,9 @@ def warn_of_problems(o: Json, prefix: str = "") -> None:
     for kind, status in (("Saved", "False"), ("ChangesLost", "True"), ("Damaged", "True"), ("DuplicateData", "True")):
         if condition := find_condition(o, kind, status):
             problem = mount_error(condition["reason"], prefix + condition["message"])
-            warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+            warn(problem)
     if omitted := o.get("status", {}).get("omitted"):
-        warnings.warn(WorkspaceWarning(mount_error("FilesOmitted", prefix + omitted)), stacklevel=1)
+        warn(mount_error("FilesOmitted", prefix + omitted))
 
 
 def owner_fields(user: str | None, author: str | None) -> dict[str, str]:

@@ -20,7 +20,7 @@ from k8s_agent_sandbox.models import (
 from k8s_agent_sandbox.watcher.async_file_watcher import AsyncFileWatcher
 
 from ._failures import is_closed_locally
-from ._paths import ListingConnector
+from ._paths import ListingConnector, check_names_file
 from ._runtime import Environment, Runtime, command_flags
 
 
@@ -61,6 +61,11 @@ class Connector:
 
 
 class Files(AsyncFilesystem):
+    async def write(self, path: str, *args: Any, **options: Any) -> None:
+        """Writes a file. It takes the SDK's arguments."""
+        check_names_file(path)
+        await super().write(path, *args, **options)
+
     async def list(self, path: str, timeout: int = 60) -> list[FileEntry]:
         """Lists a directory."""
         connector: Any = ListingConnector(self.connector, path)

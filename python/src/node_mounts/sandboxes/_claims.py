@@ -122,7 +122,7 @@ class Claims:
             await runtime.close()
         request = session.request
         if not request.new_workspace:
-            await session.keys(request.ready_timeout).allow_only(session.entries)
+            await session.withdraw_other_secrets(request.ready_timeout)
         if request.idle_timeout:
             await session.allow_waking(request.ready_timeout)
 
@@ -200,7 +200,7 @@ class Claims:
             await session.mount(self._mounts, timeout)
         if session.request.idle_timeout:
             await session.allow_waking(timeout)
-        await session.keys(timeout).allow(session.entries)  # another kind of client may have mounted them
+        await session.allow_secrets(timeout)  # another kind of client may have mounted them
         await session.confirm(timeout)
         return self._sandbox_for(session)
 

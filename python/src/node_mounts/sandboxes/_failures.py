@@ -4,7 +4,6 @@ import asyncio
 import logging
 import math
 import time
-import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
@@ -21,16 +20,17 @@ from .._errors import (
     ApiError,
     CommandTimeoutError,
     NodeMountsError,
-    WorkspaceWarning,
     api_error,
     mount_error,
     timeout_error,
+    warn,
 )
 from .._pods import POLL_INTERVAL, Problem, is_node_not_ready, pod_problem, raise_problem, recent_loss
 from .._reasons import REMEDIES
 from .._scope import get_claim
 from .._types import Claim, Json
 from ._container import instance_of, sandboxd_status
+from ._report import FULL_REMEDY
 from ._request import is_copy
 from ._sdk import result_of
 from ._session import Session
@@ -68,7 +68,7 @@ def with_reasons() -> Iterator[None]:
             _name_refusal(error)
             raise
         full = mount_error("NoSpace", "the file was not written, because its mount is full")
-        full.remedy = "Delete some files, or mount it with a larger size=."
+        full.remedy = FULL_REMEDY
         raise full from error
     except Exception as error:
         if (status := getattr(error, "status", None)) and (body := getattr(error, "body", None)):
@@ -196,7 +196,7 @@ def warn_of_lost_copies(entries: Entries) -> None:
         if is_copy(entry) and "workspace" not in entry:
             problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
             problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
-            warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+            warn(problem)
 
 
 async def check_exit(session: Session, pod_uid: str, exit_code: int | None) -> None:

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from .._api import WORKSPACES, Api, unless_not_found
+from .._api import WORKSPACES, Api
 from .._bindings import Entries
-from .._errors import mount_error
+from .._errors import ApiError, mount_error
 from .._types import Json
 from .._writes import Races
 from ._request import digest
@@ -24,41 +24,45 @@ def _recorded(metadata: Json) -> Recorded:
     return None if text is None else frozenset(text.split(",")) - {""}
 
 
-def check_not_withdrawn(workspace_metadata: Json, entries: Entries) -> None:
-    recorded = _recorded(workspace_metadata)
-    for target, entry in entries.items():
-        if recorded is not None and not digests_of({target: entry}) <= recorded:
-            raise mount_error("SecretWithdrawn", "a later call has omitted or unmounted this Secret", target)
-
-
 class Keys:
-    """The record of one Workspace. Without a name, as for a workdir that is no workspace, the methods do nothing."""
+    """One sandbox object's access to the record of its workdir. A `workspace` of None has none."""
 
-    def __init__(self, api: Api, namespace: str, name: str | None) -> None:
-        self._api = api
+    def __init__(self, namespace: str) -> None:
         self._namespace = namespace
-        self._name = name
+        self._is_others = False  # a workspace that its author shares has the record of that author's sandbox
 
-    async def allow_only(self, entries: Entries) -> None:
-        await self._change(lambda _: digests_of(entries))
+    def check_not_withdrawn(self, workspace_metadata: Json, entries: Entries) -> None:
+        if self._is_others or (recorded := _recorded(workspace_metadata)) is None:
+            return
+        for target, entry in entries.items():
+            if not digests_of({target: entry}) <= recorded:
+                raise mount_error("SecretWithdrawn", "a later call has omitted or unmounted this Secret", target)
 
-    async def allow(self, entries: Entries) -> None:
+    async def allow_only(self, api: Api, workspace: str | None, entries: Entries) -> None:
+        await self._change(api, workspace, lambda _: digests_of(entries))
+
+    async def allow(self, api: Api, workspace: str | None, entries: Entries) -> None:
         if added := digests_of(entries):
-            await self._change(lambda recorded: None if recorded is None else recorded | added)
+            await self._change(api, workspace, lambda recorded: None if recorded is None else recorded | added)
 
-    async def withdraw(self, entries: Entries, among: Entries) -> None:
+    async def withdraw(self, api: Api, workspace: str | None, entries: Entries, among: Entries) -> None:
         """`among` are all mounts of the sandbox."""
         if removed := digests_of(entries):
-            await self._change(lambda recorded: (digests_of(among) if recorded is None else recorded) - removed)
+            present = digests_of(among)
+            await self._change(api, workspace, lambda recorded: (present if recorded is None else recorded) - removed)
 
-    async def _change(self, change: Callable[[Recorded], Recorded]) -> None:
+    async def _change(self, api: Api, workspace: str | None, change: Callable[[Recorded], Recorded]) -> None:
         races = Races()
-        with unless_not_found():  # the sandbox of a deleted workspace never wakes
-            while self._name:
+        try:
+            while workspace:
+                o = await api.get(WORKSPACES, self._namespace, workspace)
+                recorded = _recorded(o["metadata"])
                 with races.suppressed():
-                    o = await self._api.get(WORKSPACES, self._namespace, self._name)
-                    recorded = _recorded(o["metadata"])
                     if (desired := change(recorded)) is not None and desired != recorded:
                         metadata = {"annotations": {SECRETS_ANNOTATION: ",".join(sorted(desired))}}
-                        await self._api.update(WORKSPACES, o, metadata, {})
+                        await api.update(WORKSPACES, o, metadata, {})
                     return
+        except ApiError as error:
+            if error.reason not in ("NotFound", "Forbidden"):  # the sandbox of a deleted workspace never wakes
+                raise
+            self._is_others = error.reason == "Forbidden"

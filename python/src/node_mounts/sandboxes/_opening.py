@@ -252,9 +252,8 @@ class Opening:
             in_place = {target: entry for target, entry in binding.entries.items() if binding.is_in_place(target)}
             warn_of_lost_copies(in_place)
         # Otherwise an interrupted caller could wake the sandbox with the old keys, before this call has its claim.
-        await Keys(self._api, request.namespace, self._workspaces()[request.workdir or ""]).allow_only(
-            request.entries()
-        )
+        workspace = self._workspaces()[request.workdir or ""]
+        await Keys(request.namespace).allow_only(self._api, workspace, request.entries())
         await self._delete(claim, same="uid")
 
     async def _adopt(self, session: Session) -> Session:

@@ -20,7 +20,15 @@ def check_path(path: str) -> None:
     if "\0" in path:
         raise invalid_argument("path", f"{path!r} contains a NUL character")
     if _EXPANSION.match(path):
-        raise invalid_argument("path", f"only a shell expands {path!r}", remedy="Pass the absolute path.")
+        raise invalid_argument(
+            "path", f"only a shell expands {path!r}", remedy="Pass a path in the workdir, or use a command."
+        )
+
+
+def check_names_file(path: str) -> None:
+    """The SDK drops a final slash, and would write a file with the directory's name."""
+    if path.endswith(("/", "/.")):
+        raise invalid_argument("path", f"{path!r} names a directory", remedy="Add the file's name, or call mkdir().")
 
 
 class FilesCall:

@@ -1,12 +1,11 @@
 """Learns of a command's timeout and of full copies. internal/sandbox/runtime_monitor.go is the other side."""
 
 import json
-import warnings
 
 from k8s_agent_sandbox.models import ExecutionResult
 
 from .._bindings import Entries
-from .._errors import WorkspaceWarning, mount_error
+from .._errors import mount_error, warn
 from ._request import is_copy
 
 MONITOR_VARIABLE = "NODE_MOUNTS_MONITOR"
@@ -14,6 +13,8 @@ MONITOR_VARIABLE = "NODE_MOUNTS_MONITOR"
 REPORT_MARGIN = 5
 # The exit code of a command that has timed out, as in the SDK and timeout(1).
 TIMED_OUT = 124
+# Not every node can grow a mounted filesystem.
+FULL_REMEDY = "Delete some files, or call suspend() and then create_sandbox() with a larger size=."
 
 
 def monitor_environment(entries: Entries, timeout: float) -> dict[str, str]:
@@ -21,7 +22,7 @@ def monitor_environment(entries: Entries, timeout: float) -> dict[str, str]:
     return {MONITOR_VARIABLE: json.dumps({"timeoutSeconds": timeout, "copies": copies})}
 
 
-def apply_report(result: ExecutionResult, marker: str, entries: Entries) -> ExecutionResult:
+def apply_report(result: ExecutionResult, marker: str, sandbox: str, entries: Entries) -> ExecutionResult:
     """Removes the report from the end of a command's stderr, and warns of the copies that were full."""
     stderr, found, text = result.stderr.rpartition(marker + "{")
     if not found:
@@ -32,8 +33,10 @@ def apply_report(result: ExecutionResult, marker: str, entries: Entries) -> Exec
     except (ValueError, TypeError, RecursionError):  # code in the sandbox can write there
         return result
     for target in full:
-        problem = mount_error("NoSpace", "it was full during a command, whose writes may have failed", target)
-        problem.remedy = "Delete some files, or mount it with a larger size=. Then repeat the command."
-        warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+        problem = mount_error(
+            "NoSpace", f"it was full during a command in {sandbox}, whose writes may have failed", target
+        )
+        problem.remedy = FULL_REMEDY
+        warn(problem)
     timeout = {"timed_out": True, "exit_code": TIMED_OUT} if report.get("timedOut") else {}
     return result.model_copy(update={"stderr": stderr} | timeout)

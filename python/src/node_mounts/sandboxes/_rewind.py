@@ -1,13 +1,12 @@
 """Rewinds and promotes a workspace that a sandbox has mounted."""
 
 import time
-import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
-from .._errors import NodeMountsError, WorkspaceBusyError, WorkspaceWarning, invalid_argument, mount_error
+from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error, warn
 from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
 from ._pause import pause
@@ -54,26 +53,30 @@ class Rewind:
             raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
         session = self._session
         await session.load(self._remaining())
-        if target is None:
-            await self._warn_of_other_changes(winner._session)
+        others = winner._session.workspaces().keys() - {session.workdir()} if target is None else ()
         target = session.target_of(target)
         workspace = session.workspace_at(target)
         fork = await winner._session.checkpoint(None, target, self._remaining())
-        return await self._run(
+        promoted = await self._run(
             target,
             lambda: self._call().history.check_promotion(workspace, fork, force, session.user),
             # What a process writes when it is ended must not refuse the promotion. The undo has those files.
             lambda has_stopped: self._call().history.promote(workspace, fork, force or has_stopped, session.user),
         )
+        for other in sorted(others):  # the winner's end deletes their forks
+            if await self._has_more_work(winner._session, other):
+                warn(mount_error("NotPromoted", "the winner's changes to this workspace stay in its fork", other))
+        return promoted
 
-    async def _warn_of_other_changes(self, winner: Session) -> None:
-        """A promotion concerns one workspace, and the winner's end deletes the forks of the others."""
-        for target in sorted(winner.workspaces().keys() - {self._session.workdir()}):
-            with suppress(NodeMountsError):  # a workspace that cannot be compared may have changed
-                if not await winner.diff(None, target, False, self._remaining()):
-                    continue
-            problem = mount_error("NotPromoted", "the winner's changes to this workspace stay in its fork", target)
-            warnings.warn(WorkspaceWarning(problem), stacklevel=1)
+    async def _has_more_work(self, winner: Session, target: str) -> bool:
+        """Reports whether a fork has changed since its start, and since its last promotion."""
+        with suppress(NodeMountsError):  # a fork that cannot be compared may have changed
+            if not await winner.diff(None, target, False, self._remaining()):
+                return False
+            newest = await winner.checkpoint(None, target, self._remaining())
+            kept = await self._session.checkpoints(target, self._remaining())
+            return not any(c.promoted_from == newest.workspace and c.saved_at >= newest.saved_at for c in kept)
+        return True
 
     async def _run(
         self, target: str, check: Callable[[], Awaitable[None]], request: Callable[[bool], Awaitable[Rewound]]

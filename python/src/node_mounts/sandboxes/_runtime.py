@@ -248,7 +248,7 @@ class Runtime:
             self._is_connected = False
             await raise_if_lost(self.session, pod, deadline)
             return result.model_copy(update={"stderr": ""})
-        result = apply_report(result, marker, self.session.entries)
+        result = apply_report(result, marker, self.session.claim.name, self.session.entries)
         if result.stderr == f"{marker}\n":
             raise mount_error("RuntimeUnsupported", "node-mounts-sandbox has not started this sandboxd")
         if refusal := result.stderr.partition(f"error: {marker}: ")[2]:

@@ -17,7 +17,7 @@ from .._scope import find_access, is_same_user, read_pod
 from .._takeover import name_takeover
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
 from ._container import instance_of
-from ._keys import Keys, check_not_withdrawn
+from ._keys import Keys
 from ._lease import Lease, has_ended, has_expired
 from ._owners import bindings_of, check_user
 from ._request import (
@@ -75,6 +75,7 @@ class Session:
         # While the sandbox may wake, the metadata of the Workspaces that a wake requires, by target.
         self._wakes_with: dict[str, Json] = {}
         self._is_ending = False
+        self._keys = Keys(metadata["namespace"])
         # The entries of spec.mounts by target, as last seen. Threads share it, so it is replaced, and never changed.
         self.entries: dict[str, Json] = {}
         # The targets without which no command runs. Another client's unmount does not remove one.
@@ -175,13 +176,21 @@ class Session:
         for target, known in self._wakes_with.items():
             metadata = await self._read_workspace(api, target, known)
             if target == self._workdir:
-                check_not_withdrawn(metadata, required)
+                self._keys.check_not_withdrawn(metadata, required)
         if self._is_ending:  # another thread is terminating the sandbox
             raise self._ended()
 
-    def keys(self, timeout: float) -> Keys:
-        name = self.entries.get(self._workdir or "", {}).get("workspace", {}).get("name")
-        return Keys(self._call(timeout).api, self.claim.namespace, name)
+    def _workdir_workspace(self) -> str | None:
+        name: str | None = self.entries.get(self._workdir or "", {}).get("workspace", {}).get("name")
+        return name
+
+    async def allow_secrets(self, timeout: float) -> None:
+        """Lets every object of this sandbox wake with the Secrets that it has now."""
+        await self._keys.allow(self._call(timeout).api, self._workdir_workspace(), self.entries)
+
+    async def withdraw_other_secrets(self, timeout: float) -> None:
+        """Lets an object of this sandbox wake only with the Secrets that it has now."""
+        await self._keys.allow_only(self._call(timeout).api, self._workdir_workspace(), self.entries)
 
     async def _read_workspace(self, api: Api, target: str, known: Json) -> Json:
         """Returns the metadata of a Workspace. A later one of the same name is another conversation."""
@@ -289,7 +298,8 @@ class Session:
 
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
         await self.add_mounts(mounts, timeout)
-        await self.keys(timeout).allow({mount.target: mount.to_dict() for mount in mounts})
+        added = {mount.target: mount.to_dict() for mount in mounts}
+        await self._keys.allow(self._call(timeout).api, self._workdir_workspace(), added)
 
     async def add_mounts(self, mounts: Sequence[Mount], timeout: float) -> None:
         """The caller records the Secrets."""
@@ -331,7 +341,7 @@ class Session:
         self.required = self.required.difference(targets)
         self._wakes_with = {target: known for target, known in self._wakes_with.items() if target not in targets}
         removed = {target: entry for target, entry in self.entries.items() if target in targets}
-        await self.keys(timeout).withdraw(removed, among=self.entries)
+        await self._keys.withdraw(self._call(timeout).api, self._workdir_workspace(), removed, among=self.entries)
         async with self.awake():
             await self._call(timeout).unmount(self.claim, targets, self.user)
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}

@@ -18,7 +18,7 @@ from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
 
 from .._sync import run_blocking
-from ._paths import ListingConnector
+from ._paths import ListingConnector, check_names_file
 from ._runtime import Environment, Runtime, command_flags
 
 
@@ -54,6 +54,11 @@ class Connector:
 
 
 class Files(Filesystem):
+    def write(self, path: str, *args: Any, **options: Any) -> None:
+        """Writes a file. It takes the SDK's arguments."""
+        check_names_file(path)
+        super().write(path, *args, **options)
+
     def list(self, path: str, timeout: int = 60) -> list[FileEntry]:
         """Lists a directory."""
         connector: Any = ListingConnector(self.connector, path)

@@ -5,6 +5,7 @@ import functools
 import subprocess
 import sys
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
@@ -76,6 +77,7 @@ async def test_a_path_means_what_it_means_to_a_command(Client, ada):
             ("is not a file", files.read, "lib"),
             ("is not a directory", files.list, "list.json"),
             ("names a directory", files.move, "list.json", "docs/"),
+            ("names a directory", files.write, "docs/", ""),
             ("levels of symlinks", files.write, "loop", ""),
         ]
         for reason, call, *arguments in refusals:
@@ -224,6 +226,9 @@ async def test_a_workspace_that_was_full_during_a_command_is_reported(Client, ad
             result = await do(sandbox.commands.run(f"{install}; sleep 0.3; rm -r modules; echo ENOENT >&2; exit 1"))
         assert (result.exit_code, result.stderr) == (1, "ENOENT\n")
         await run(sandbox, "head -c 20000000 /dev/zero >fits")  # any warning fails the test
+        await do(sandbox.suspend())  # as the hint says
+        larger = await do(client.create_sandbox(POOL, user=ada.name, mounts=[KEYS, replace(ada.app, size="128Mi")]))
+        await run(larger, "head -c 60000000 /dev/zero >more; test -s fits")
 
 
 @both_clients
@@ -267,4 +272,5 @@ async def test_a_promotion_names_the_workspaces_that_it_leaves_behind(Client, ad
         with pytest.warns(WorkspaceWarning, match="(?s)NotPromoted: changed.*target="):
             await do(parent.promote(fork))
         await do(parent.promote(fork, target="changed"))
+        await do(parent.promote(fork))  # any warning fails the test
         assert await run(parent, "echo ../*/work") == "../app/work ../changed/work"
