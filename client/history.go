@@ -1,15 +1,21 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/export"
 )
+
+// namesTimeout is how long the result of a promotion waits for the names of its paths.
+const namesTimeout = 10 * time.Second
 
 var (
 	// ErrMayStillHappen means that a rewind or a drop of history was requested, and is not known to have ended.
@@ -85,8 +91,21 @@ type Rewound struct {
 	Previous Checkpoint `json:"previous"`
 	// Changed and Ignored are what a promotion has dropped of the workspace's own changes, which Previous still contains.
 	// [v1alpha1.RewindResult] describes them.
-	Changed v1alpha1.PathList `json:"changed,omitzero"`
-	Ignored v1alpha1.PathList `json:"ignored,omitzero"`
+	Changed PathList `json:"changed,omitzero"`
+	Ignored PathList `json:"ignored,omitzero"`
+}
+
+// PathList names up to 20 of some paths in a workspace.
+type PathList struct {
+	// Paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
+	// quoted, and a long one is shortened at its start. "./" means that the comparison has failed.
+	Paths []string `json:"paths,omitempty"`
+	// More is the number of paths that are not listed. It counts all of them if the caller could not use an [Export].
+	More int64 `json:"more,omitempty"`
+}
+
+func newPathList(paths []string, count int64) PathList {
+	return PathList{Paths: paths, More: max(count-int64(len(paths)), 0)}
 }
 
 // Rewind restores a workspace's files to a checkpoint. If the workspace is mounted, Rewind waits until the Pod sees the
@@ -128,22 +147,42 @@ func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, for
 	if err != nil {
 		return c.cancelRewind(ctx, sent, caller, err)
 	}
-	return rewindResult(w, request)
+	return c.rewindResult(ctx, w, request)
 }
 
 func hasRewindEnded(request int64) func(*v1alpha1.Workspace) bool {
 	return func(w *v1alpha1.Workspace) bool { return w.Status.Rewind.Request >= request }
 }
 
-func rewindResult(w *v1alpha1.Workspace, request int64) (Rewound, error) {
+func (c *Workspaces) rewindResult(ctx context.Context, w *v1alpha1.Workspace, request int64) (Rewound, error) {
 	result := w.Status.Rewind
+	names := c.readOverwritten(ctx, w, request)
+	result.Message = cmp.Or(names.Message, result.Message)
 	if err := requestError(result.RequestResult, request); err != nil {
 		return Rewound{}, err
 	}
 	return Rewound{
 		Checkpoint: checkpointOf(w, result.Checkpoint), Previous: checkpointOf(w, result.Previous),
-		Changed: result.Changed, Ignored: result.Ignored,
+		Changed: newPathList(names.Changed, result.Changed), Ignored: newPathList(names.Ignored, result.Ignored),
 	}, nil
+}
+
+// readOverwritten returns the names of the paths that the result of a request counts. After any failure it returns the
+// zero value, because the caller must still get that result.
+func (c *Workspaces) readOverwritten(ctx context.Context, w *v1alpha1.Workspace, request int64) export.Overwritten {
+	result := w.Status.Rewind
+	showsPaths := result.Succeeded() || result.Reason == v1alpha1.ReasonParentChanged
+	if result.Request != request || !showsPaths || result.Changed+result.Ignored == 0 {
+		return export.Overwritten{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, namesTimeout)
+	defer cancel()
+	e := Export{API: c.api, Namespace: w.Namespace, Spec: v1alpha1.MountExportSpec{Access: w.Spec.Access, WorkspaceName: w.Name}}
+	lines, _, err := downloadLines[export.Overwritten](ctx, e, export.Promotion, export.Options{})
+	if err != nil || len(lines) != 1 || lines[0].Request != request {
+		return export.Overwritten{}
+	}
+	return lines[0]
 }
 
 // requestError returns nil if result shows the success of this request.
@@ -184,7 +223,7 @@ func (c *Workspaces) cancelRewind(ctx context.Context, sent *v1alpha1.Workspace,
 	if err != nil {
 		return Rewound{}, errors.Join(cause, fmt.Errorf("the cancellation of the rewind is not confirmed, so %w", ErrMayStillHappen))
 	}
-	rewound, err := rewindResult(w, own.Request)
+	rewound, err := c.rewindResult(ctx, w, own.Request)
 	if err != nil {
 		return Rewound{}, errors.Join(cause, err)
 	}

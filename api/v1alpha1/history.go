@@ -231,36 +231,21 @@ type RewindResult struct {
 	//
 	// +optional
 	Previous Checkpoint `json:"previous,omitzero"`
-	// changed lists the files and Git refs that had changed in this workspace since the promoted fork started, or since
-	// its last promotion. They refuse a promotion unless it is forced. The path "./" means that the comparison failed.
-	//
-	// +optional
-	Changed PathList `json:"changed,omitzero"`
-	// ignored lists the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
-	// those files too.
-	//
-	// +optional
-	Ignored PathList `json:"ignored,omitzero"`
-}
-
-// PathList names the first few of some paths in a workspace.
-//
-// +kubebuilder:validation:MinProperties=1
-type PathList struct {
-	// paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
-	// quoted, and a long one is shortened at its start.
-	//
-	// +kubebuilder:validation:MinItems=1
-	// +kubebuilder:validation:MaxItems=20
-	// +listType=atomic
-	// +optional
-	Paths []Text `json:"paths,omitempty"`
-	// more is the number of paths that are not listed.
+	// changed counts the files and Git refs that had changed in this workspace since the promoted fork started, or since
+	// its last promotion. They refuse a promotion unless it is forced. A failed comparison counts as one change. Other
+	// users can read this status, so only the clients show the names.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
-	More int64 `json:"more,omitempty"`
+	Changed int64 `json:"changed,omitempty"`
+	// ignored counts the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
+	// those files too.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	Ignored int64 `json:"ignored,omitempty"`
 }
 
 // HasRewindRequest reports whether the request in spec.rewind is still pending.

@@ -224,9 +224,12 @@ func (c workspaceChange) printRewound(r client.Rewound, verb, source string) err
 }
 
 // describeDropped returns the lines that list what a promotion has dropped, or "".
-func describeDropped(what string, list v1alpha1.PathList) string {
-	if len(list.Paths) == 0 {
+func describeDropped(what string, list client.PathList) string {
+	switch {
+	case len(list.Paths) == 0 && list.More == 0:
 		return ""
+	case len(list.Paths) == 0:
+		return fmt.Sprintf("It has dropped %s:\n  %d, whose names could not be read\n", what, list.More)
 	}
 	text := fmt.Sprintf("It has dropped %s:\n  %s\n", what, strings.Join(list.Paths, "\n  "))
 	if list.More > 0 {

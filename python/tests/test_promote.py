@@ -1,17 +1,19 @@
 """A promotion is refused if it would drop what the parent got after the fork."""
 
+import re
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 from agent import save_files
-from cluster import Cluster
+from cluster import Cluster, Json
 
 from node_mounts import Checkpoint, Client, MountError, ParentChangedError, Process, Rewound, Workspace
+from node_mounts._export import Export
 from node_mounts._sync import run_blocking
 from node_mounts.sandboxes import _rewind
 from node_mounts.sandboxes._pause import Report
@@ -58,6 +60,46 @@ def test_a_changed_parent_is_replaced_only_by_force(either: Client, family: Fami
         either.promote(family.parent, family.fork, user="ada")
 
 
+def test_no_object_names_a_file(mounts: Client, family: Family) -> None:
+    def shown() -> str:
+        cluster = family.cluster
+        paths = [cluster.path(plural) for plural in ("workspaces", "mountbindings", "mountexports")]
+        paths += [f"/api/v1/namespaces/{cluster.namespace}/{plural}" for plural in ("events", "pods")]
+        return str([cluster.call("GET", path) for path in paths])
+
+    family.edit_parent(**{"resignation.txt": "mine", ".git": "ignored"})
+    with pytest.raises(ParentChangedError, match="resignation"):
+        mounts.promote(family.parent, family.fork, user="ada")
+    after_refusal = shown()
+    assert ".git" in mounts.promote(family.parent, family.fork, force=True, user="ada").ignored
+    assert "ParentChanged" in after_refusal
+    assert re.findall("resignation", after_refusal + shown()) == []
+
+
+@pytest.mark.parametrize("fault", ["refused", "overtaken"])
+def test_counts_arrive_without_the_names(
+    either: Client, family: Family, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    reads = []
+    read = Export.promotion
+
+    async def faulty(export: Export) -> Json:
+        reads.append(export)
+        if fault == "refused":
+            return await read(replace(export, user="bob"))
+        names = await read(export)
+        return names | {"request": names["request"] + 1}
+
+    monkeypatch.setattr(Export, "promotion", faulty)
+    family.edit_parent(notes="mine", todo="mine")
+    with pytest.raises(ParentChangedError, match="since the fork: 2 paths") as refused:
+        either.promote(family.parent, family.fork, user="ada")
+    forced = either.promote(family.parent, family.fork, force=True, user="ada")
+    assert (refused.value.changed, forced.changed, forced.unlisted) == ((), (), 2)
+    assert either.promote(family.parent, family.fork, user="ada").unlisted == 0
+    assert len(reads) == 2
+
+
 def test_many_hostile_names_are_quoted_and_counted(mounts: Client, family: Family) -> None:
     family.edit_parent(**{200 * "\x01" + f"\x1b[2J\n{i:03}": "" for i in range(100)})
     with pytest.raises(ParentChangedError, match=r"and \d+ more") as refused:
@@ -93,6 +135,12 @@ class FakeSandbox:
 
     async def load(self, timeout: float) -> None:
         pass
+
+    def workspaces(self) -> dict[str, str]:
+        return {"work": self._family.parent}
+
+    def workdir(self) -> str:
+        return "work"
 
     def target_of(self, target: str | None) -> str:
         return "work"

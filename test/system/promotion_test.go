@@ -1,7 +1,6 @@
 package system_test
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -22,7 +21,7 @@ func (s *sharedNode) promotionKeepsUnsavedEdit(t *testing.T) {
 
 	third := promotion("third")
 	parent.write("w/mine")
-	if result := parent.tryRewind(third); result.Reason != v1alpha1.ReasonParentChanged || !slices.Equal(result.Changed.Paths, []string{"mine"}) {
+	if result := parent.tryRewind(third); result.Reason != v1alpha1.ReasonParentChanged || result.Changed != 1 {
 		t.Fatalf("the result is %+v", result)
 	}
 	parent.mustFind("w/mine", true)

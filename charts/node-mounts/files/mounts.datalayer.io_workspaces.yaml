@@ -1281,31 +1281,13 @@ spec:
                 properties:
                   changed:
                     description: |-
-                      changed lists the files and Git refs that had changed in this workspace since the promoted fork started, or since
-                      its last promotion. They refuse a promotion unless it is forced. The path "./" means that the comparison failed.
-                    minProperties: 1
-                    properties:
-                      more:
-                        description: more is the number of paths that are not listed.
-                        format: int64
-                        maximum: 9007199254740991
-                        minimum: 1
-                        type: integer
-                      paths:
-                        description: |-
-                          paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
-                          quoted, and a long one is shortened at its start.
-                        items:
-                          description: Text is a short string that only a controller
-                            writes.
-                          maxLength: 1024
-                          minLength: 1
-                          type: string
-                        maxItems: 20
-                        minItems: 1
-                        type: array
-                        x-kubernetes-list-type: atomic
-                    type: object
+                      changed counts the files and Git refs that had changed in this workspace since the promoted fork started, or since
+                      its last promotion. They refuse a promotion unless it is forced. A failed comparison counts as one change. Other
+                      users can read this status, so only the clients show the names.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
                   checkpoint:
                     description: checkpoint is the new checkpoint that the rewind
                       added.
@@ -1356,31 +1338,12 @@ spec:
                     type: object
                   ignored:
                     description: |-
-                      ignored lists the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
+                      ignored counts the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
                       those files too.
-                    minProperties: 1
-                    properties:
-                      more:
-                        description: more is the number of paths that are not listed.
-                        format: int64
-                        maximum: 9007199254740991
-                        minimum: 1
-                        type: integer
-                      paths:
-                        description: |-
-                          paths are relative to the workspace, and that of a directory ends with a slash. A path with special characters is
-                          quoted, and a long one is shortened at its start.
-                        items:
-                          description: Text is a short string that only a controller
-                            writes.
-                          maxLength: 1024
-                          minLength: 1
-                          type: string
-                        maxItems: 20
-                        minItems: 1
-                        type: array
-                        x-kubernetes-list-type: atomic
-                    type: object
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
                   message:
                     description: message describes the result.
                     maxLength: 1024

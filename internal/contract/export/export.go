@@ -43,6 +43,17 @@ type Checkpoint struct {
 	Forks  int  `json:"forks,omitempty"`
 }
 
+// Overwritten is the line of the format [Promotion]. It names the first few of the paths that a Workspace's status.rewind
+// only counts.
+type Overwritten struct {
+	// Request is the number of the request, which may be a later one than the client's.
+	Request int64    `json:"request"`
+	Changed []string `json:"changed,omitempty"`
+	Ignored []string `json:"ignored,omitempty"`
+	// Message is set if the changes have refused the promotion. It replaces the message in the status.
+	Message string `json:"message,omitempty"`
+}
+
 // Name returns the name of the MountExport for a token.
 func Name(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 

@@ -24,6 +24,7 @@ const (
 	Diff        Format = "diff"
 	File        Format = "file" // the content of Options.Path
 	Patch       Format = "patch"
+	Promotion   Format = "promotion" // one line with the [Overwritten] of a workspace's last rewind request
 	Tar         Format = "tar"
 	TarWithGit  Format = "tar-with-git"
 )
@@ -42,7 +43,7 @@ const maxPath = 4096
 // optionsOf returns the names of the options that a format takes.
 func optionsOf(format Format) (names []string, isKnown bool) {
 	switch format {
-	case Checkpoints:
+	case Checkpoints, Promotion:
 		return nil, true
 	case Directory, File:
 		return []string{optionCheckpoint, optionPath}, true

@@ -62,7 +62,7 @@ func (s *Server) open(ctx context.Context, o *v1alpha1.MountExport, read *read, 
 	if err := read.selectContent(); err != nil {
 		return s.explain(ctx, read.stored, err)
 	}
-	if read.format == export.Checkpoints { // it reads no pack
+	if read.readsHistory() {
 		return nil
 	}
 	read.releaseMemory, err = s.awaitMemory(ctx, read.bases.Heads())

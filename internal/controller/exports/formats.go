@@ -27,6 +27,8 @@ func (r *read) encode(ctx context.Context, w io.Writer) error {
 	switch r.format {
 	case export.Checkpoints:
 		return r.writeCheckpoints(w)
+	case export.Promotion:
+		return r.writePromotion(w)
 	case export.Directory:
 		return asFileNotFound(r.writeDirectory(ctx, w))
 	case export.File:

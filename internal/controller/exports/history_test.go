@@ -260,7 +260,7 @@ func (f *fixture) unstoredBase(t *testing.T) {
 }
 
 func formats() []export.Format {
-	return []export.Format{export.Checkpoints, export.Directory, export.File, export.Diff, export.Patch, export.Tar, export.TarWithGit}
+	return []export.Format{export.Checkpoints, export.Directory, export.File, export.Diff, export.Patch, export.Promotion, export.Tar, export.TarWithGit}
 }
 
 // start sends any request, also one that no client of ours would, and waits for the start of its response.
@@ -308,6 +308,9 @@ func (f *fixture) snapshotHasNoHistory(t *testing.T) {
 	}
 	_, err = e.Checkpoints(t.Context())
 	wantReason(t, err, v1alpha1.ReasonExportFailed, "only a workspace has checkpoints")
+	if content, _ := f.raw(t, e, export.Promotion, ""); content != "" {
+		t.Errorf("a snapshot has the promotion %s", content)
+	}
 	f.wantAudit(t, "action=refuse", "snapshot="+e.Spec.SnapshotName, "content=file path=deleted", fmt.Sprint("checkpoint=", older.Number, " "))
 }
 

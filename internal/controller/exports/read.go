@@ -20,7 +20,7 @@ type read struct {
 	stored  v1alpha1.Checked
 	// bases has the head and the base layers.
 	bases *checkpoints.Opened
-	// content is what to read, and is nil for a list of checkpoints. since is nil for the bare base.
+	// content is what to read, and is nil if readsHistory is true. since is nil for the bare base.
 	content, since *checkpoints.Opened
 	releaseMemory  func()
 
@@ -54,7 +54,7 @@ func (r *read) selectContent() error {
 // selectSnapshot selects the one state of a snapshot. Those who may read it learn nothing of its source's history, not
 // even the number or the note of the checkpoint that it was taken of.
 func (r *read) selectSnapshot(snapshot *v1alpha1.MountSnapshot) (err error) {
-	if r.format == export.Checkpoints || r.options.Checkpoint != nil || r.options.Since != nil {
+	if r.readsHistory() || r.options.Checkpoint != nil || r.options.Since != nil {
 		return errors.New("only a workspace has checkpoints")
 	}
 	r.content, err = r.bases.Other(0, pack.Digest{})
@@ -71,7 +71,7 @@ func (r *read) selectCheckpoints(w *v1alpha1.Workspace) (err error) {
 	if !showsURL(w, r.bases.Head.Base) {
 		return errors.New("its status does not show the URL of its base yet: repeat the call")
 	}
-	if r.format == export.Checkpoints {
+	if r.readsHistory() {
 		return nil
 	}
 	switch {
@@ -96,6 +96,11 @@ func (r *read) selectCheckpoints(w *v1alpha1.Workspace) (err error) {
 		r.warnf("this is the save of %s, and the Pod %s may have later changes", savedAt, r.bases.Head.Writer.Pod)
 	}
 	return err
+}
+
+// readsHistory reports whether the request is for a part of a workspace's record, and so reads no pack.
+func (r *read) readsHistory() bool {
+	return r.format == export.Checkpoints || r.format == export.Promotion
 }
 
 // readsPath reports whether the request is for one file or directory, and so compares nothing.

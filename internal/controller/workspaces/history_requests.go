@@ -126,18 +126,9 @@ func setRewindResult(status *v1alpha1.WorkspaceStatus, rewind records.Rewind) {
 		RequestResult: describeResult(rewind.Result, success),
 		Checkpoint:    describeCheckpoint(rewind.Checkpoint),
 		Previous:      describeCheckpoint(rewind.Previous),
-		Changed:       describePaths(rewind.Overwritten.Changed),
-		Ignored:       describePaths(rewind.Overwritten.Ignored),
+		Changed:       statusNumber(rewind.Overwritten.Changed.Count()),
+		Ignored:       statusNumber(rewind.Overwritten.Ignored.Count()),
 	}
-}
-
-// describePaths converts paths of a record, which a node may have written, within the limits of the CRD.
-func describePaths(paths records.Paths) (described v1alpha1.PathList) {
-	for _, path := range paths.First[:min(len(paths.First), records.MaxPaths)] {
-		described.Paths = append(described.Paths, catalog.Truncate(cmp.Or(path, "./")))
-	}
-	described.More = statusNumber(paths.More)
-	return described
 }
 
 // setDropResult copies the end of the head's drop to the status.

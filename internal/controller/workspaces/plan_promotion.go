@@ -3,7 +3,6 @@ package workspaces
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -52,6 +51,7 @@ func (p *planner) checkPromotion() (isDecided bool, refusal error) {
 		return true, access.Problemf(v1alpha1.ReasonRewindFailed, "saving the present state: %v", saveErr)
 	}
 	isScheduled, compareErr := p.schedule(compareWithFork)
+	changes := p.promotion.overwritten.Changed.Count()
 	switch {
 	case isScheduled, errors.Is(compareErr, errComparisonWaits):
 		return false, nil
@@ -60,9 +60,10 @@ func (p *planner) checkPromotion() (isDecided bool, refusal error) {
 	case compareErr != nil:
 		return true, access.Problemf(v1alpha1.ReasonRewindFailed,
 			"the workspace may have changes that the fork lacks, so repeat the promotion, or force it: comparing them has failed: %v", compareErr)
-	case len(p.promotion.overwritten.Changed.First) > 0:
-		return true, access.Problemf(v1alpha1.ReasonParentChanged,
-			"the promotion would drop what has changed in the workspace since the fork: %s", listPaths(p.promotion.overwritten.Changed))
+	case changes == 1:
+		return true, access.Problemf(v1alpha1.ReasonParentChanged, "%s1 path", records.ParentChangedPrefix)
+	case changes > 1: // every user of the namespace can read the message, so it names no file
+		return true, access.Problemf(v1alpha1.ReasonParentChanged, "%s%d paths", records.ParentChangedPrefix, changes)
 	}
 	return true, nil
 }
@@ -128,24 +129,4 @@ func promotionSave(w *v1alpha1.Workspace, next grant.SaveRequest) grant.SaveRequ
 func isSavingForPromotion(w *v1alpha1.Workspace, pod writerPod) bool {
 	isSent := pod.request == promotionSave(w, pod.request)
 	return isSent && w.HasRewindRequest() && !pod.report.Requested.Completes(pod.request)
-}
-
-// listPaths joins as many paths as fit into a message.
-func listPaths(paths records.Paths) string {
-	const maxBytes = 600
-	var quoted []string
-	for _, path := range paths.First {
-		if !strings.HasPrefix(path, `"`) {
-			path = `"` + path + `"`
-		}
-		if len(strings.Join(quoted, ", "))+len(path) > maxBytes {
-			break
-		}
-		quoted = append(quoted, path)
-	}
-	list := strings.Join(quoted, ", ")
-	if more := int64(len(paths.First)-len(quoted)) + paths.More; more > 0 {
-		return fmt.Sprintf("%s and %d more", list, more)
-	}
-	return list
 }

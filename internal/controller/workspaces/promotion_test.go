@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -25,6 +26,7 @@ func testPromotions(t *testing.T, api client.WithWatch) {
 		"a fork of an older checkpoint lacks the newer ones":  forkOfOlderCheckpoint,
 		"forks compare with what they have in common":         promotionsBetweenForks,
 		"a lost comparison refuses it, unless it is forced":   lostComparisonRefuses,
+		"a failed comparison names no file":                   failedComparisonNamesNoFile,
 		"a mounted workspace is saved first":                  promotionSavesFirst,
 		"a save that fails or never ends refuses it":          promotionNeedsItsSave,
 		"ignored files and the changes of a root are named":   ignoredAndRootAreReported,
@@ -67,8 +69,8 @@ func (f *workspaces) expectChanged(w *v1alpha1.Workspace, reason string, changed
 	f.Helper()
 	before := f.head(w).Newest()
 	f.expectRewind(w, reason, "")
-	if got := w.Status.Rewind.Changed.Paths; !slices.Equal(got, changed) {
-		f.Fatalf("the changes are %q, want %q", got, changed)
+	if got := f.head(w).Rewind.Overwritten.Changed.First; !slices.Equal(got, changed) || w.Status.Rewind.Changed != int64(len(changed)) {
+		f.Fatalf("the changes are %q, and the status counts %d, want %q", got, w.Status.Rewind.Changed, changed)
 	}
 	if isKept := f.head(w).Newest() == before; isKept == (reason == completed) {
 		f.Fatalf("after %s, the newest checkpoint is %+v, and was %+v", reason, f.head(w).Newest(), before)
@@ -175,6 +177,24 @@ func lostComparisonRefuses(f *workspaces) {
 	f.expectPromotion(child, parent, v1alpha1.ReasonRewindFailed, "./")
 }
 
+func failedComparisonNamesNoFile(f *workspaces) {
+	parent := f.filled("16Mi")
+	fork := f.forkWith(parent, "a")
+	files := map[string]string{".git/refs/heads/private": checkpointstest.Incompressible(100_000)}
+	head, err := checkpointstest.Save(f.Context(), f.store.SeriesOf(parent), files)
+	f.must(err)
+	damaged := head.Packs[len(head.Packs)-1]
+	file, err := os.OpenFile(filepath.Join(f.volume.Root, f.store.SeriesOf(parent).Packs().Path, damaged.Name), os.O_WRONLY, 0)
+	f.must(err)
+	defer file.Close()
+	_, err = file.WriteAt([]byte("damage"), 1000)
+	f.must(err)
+	f.expectPromotion(fork, parent, v1alpha1.ReasonRewindFailed, "./")
+	if message := parent.Status.Rewind.Message; strings.Contains(message, "private") {
+		f.Errorf("the message is %q", message)
+	}
+}
+
 // answerSave acts as the agent of the writer "a", and ends the save that its Pod is asked for.
 func (f *workspaces) answerSave(w *v1alpha1.Workspace, failure grant.Failure) {
 	f.Helper()
@@ -247,8 +267,8 @@ func ignoredAndRootAreReported(f *workspaces) {
 	fork := f.forkWith(parent, "a")
 	f.saveFiles(parent, "file", ".git/index")
 	f.expectPromotion(fork, parent, completed)
-	if ignored := parent.Status.Rewind.Ignored.Paths; !slices.Equal(ignored, []string{".git/"}) {
-		f.Errorf("the ignored paths are %q", ignored)
+	if ignored := f.head(parent).Rewind.Overwritten.Ignored.First; !slices.Equal(ignored, []string{".git/"}) || parent.Status.Rewind.Ignored != 1 {
+		f.Errorf("the ignored paths are %q, and the status counts %d", ignored, parent.Status.Rewind.Ignored)
 	}
 
 	f.saveFiles(parent, "file", "a", "log")

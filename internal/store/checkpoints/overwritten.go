@@ -3,6 +3,7 @@ package checkpoints
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -47,6 +48,9 @@ func FindOverwritten(ctx context.Context, workspace, fork Ref) (found records.Ov
 		return found, err
 	}
 	err = diff.Edits(ctx, from, to, found.Changed.Add, found.Ignored.Add)
+	for errors.Unwrap(err) != nil { // the wrappers name the file, and the error is shown in the workspace's status
+		err = errors.Unwrap(err)
+	}
 	return found, err
 }
 

@@ -8,6 +8,10 @@ const (
 	maxPathBytes = 140
 )
 
+// ParentChangedPrefix starts the message of a refused promotion. A count follows it in the record and in the status, and
+// the paths follow it in an export.
+const ParentChangedPrefix = "the promotion would drop what has changed in the workspace since the fork: "
+
 // Overwritten is what a workspace has gained since the state that a fork knows. A promotion drops it.
 type Overwritten struct {
 	// Changed are the paths of the default diff, and the Git refs. Ignored are the topmost paths of all other changes.
@@ -20,6 +24,9 @@ type Paths struct {
 	First []string `json:"first"`
 	More  int64    `json:"more,omitempty"`
 }
+
+// Count returns the number of all paths.
+func (p Paths) Count() int64 { return int64(len(p.First)) + p.More }
 
 // Add appends a path. A tenant has chosen it, so it is shortened at its start, and quoted as a Go string unless it is
 // plainly printable.

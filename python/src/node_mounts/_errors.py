@@ -73,7 +73,7 @@ class ParentChangedError(MountError):
     """The workspace has changed since the fork, so the fork was not promoted. The message names the changes."""
 
     changed: tuple[str, ...] = ()
-    """The first 20 of the changed files and Git refs."""
+    """The first 20 of the changed files and Git refs. If their export fails, the message only counts them."""
 
 
 class NoSpaceError(MountError):

@@ -54,6 +54,11 @@ class Export:
         lines, _ = await self._download_lines("checkpoints", {})
         return [parse_checkpoint(fields, name, namespace, Names(self.policy, self.user)) for fields in lines]
 
+    async def promotion(self) -> Json:
+        """Returns the names of the paths that the workspace's status.rewind counts."""
+        lines, _ = await self._download_lines("promotion", {})
+        return lines[0]
+
     async def listdir(self, path: str) -> Listing:
         lines, result = await self._download_lines("directory", _path_option(path))
         return Listing(map(_parse_entry, lines), result.get("message"))

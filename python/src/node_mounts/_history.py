@@ -17,6 +17,7 @@ from ._errors import (
     mount_error,
     warn,
 )
+from ._export import Export
 from ._object_names import Names, ObjectName, qualified
 from ._scope import split_name
 from ._types import Checkpoint, Json, Remains, Rewound
@@ -25,10 +26,15 @@ from ._writes import naming_arguments
 
 # How long a call that has timed out or was interrupted waits for the cancellation of its rewind.
 CANCEL_TIMEOUT = 10
+# How long the result of a promotion waits for the names of its paths.
+NAMES_TIMEOUT = 10
 # The API's limit on a Workspace's spec.saveNote.
 MAX_NOTE_BYTES = 200
 # The API's limit on a Workspace's spec.pins.
 MAX_PINS = 16
+
+# A Workspace whose status shows the success of a rewind, and the result of `Export.promotion` or an empty object.
+_Outcome = tuple[Json, Json]
 
 
 class History:
@@ -66,16 +72,16 @@ class History:
 
     async def rewind(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> Rewound:
         o = await self._workspaces.get(workspace, user)
-        return _rewound(await self._rewind(o, _select(o, checkpoint, "checkpoint")))
+        return _rewound(*await self._rewind(o, _select(o, checkpoint, "checkpoint")))
 
     async def promote(self, workspace: str, fork: Checkpoint | str, force: bool, user: str | None) -> Rewound:
-        return _rewound(await self._promote(workspace, fork, {"force": bool(force) or None}, user))
+        return _rewound(*await self._promote(workspace, fork, {"force": bool(force) or None}, user))
 
     async def check_promotion(self, workspace: str, fork: Checkpoint, force: bool, user: str | None) -> None:
         """Raises what the controller would refuse `promote` with, and replaces no file."""
         await self._promote(workspace, fork, {"force": bool(force) or None, "dryRun": True}, user)
 
-    async def _promote(self, workspace: str, fork: Checkpoint | str, options: Json, user: str | None) -> Json:
+    async def _promote(self, workspace: str, fork: Checkpoint | str, options: Json, user: str | None) -> _Outcome:
         o = await self._workspaces.get(workspace, user)
         namespace = o["metadata"]["namespace"]
         fork = await self.checkpoint_of(fork, namespace, "fork", user)
@@ -92,18 +98,34 @@ class History:
         name, namespace = split_name(source, namespace, argument)
         return await self.save(qualified(namespace, name), None, user)
 
-    async def _rewind(self, o: Json, target: Json) -> Json:
-        """Returns the Workspace whose status shows the success of the request."""
+    async def _rewind(self, o: Json, target: Json) -> _Outcome:
         rewind = _Request("rewind", dict.fromkeys(("fork", "digest", "force", "dryRun", "cancel")) | target)
         try:
             o = await self._until_ended(o, rewind)
+            names = await self._read_names(o, rewind)  # _give_up adds the outcome to an interrupt here too
         except (NodeMountsError, KeyboardInterrupt, CancelledError) as error:
             is_deleted = isinstance(error, ApiError) and error.reason == "NotFound"
             if is_deleted or not rewind.may_be_written:
                 raise
             o = await self._give_up(o, rewind, error)
-        rewind.result(o)
-        return o
+            names = await self._read_names(o, rewind)
+        rewind.result(o, names)
+        return o, names
+
+    async def _read_names(self, o: Json, rewind: "_Request") -> Json:
+        """Returns the names of the paths that the status counts, or an empty object if they cannot be read."""
+        result = o["status"]["rewind"]
+        has_paths = "changed" in result or "ignored" in result
+        if not has_paths or rewind.reason_in(o) not in ("Completed", "ParentChanged"):
+            return {}
+        api = Api(self._api.transport, time.monotonic() + NAMES_TIMEOUT)
+        owner, metadata = Names.of(o["spec"]), o["metadata"]
+        export = Export(api, owner.policy, metadata["namespace"], None, ObjectName(metadata["name"]), owner.user)
+        try:
+            names = await export.promotion()
+        except NodeMountsError:  # the caller must still get the result
+            return {}
+        return names if names["request"] == rewind.number else {}
 
     async def _give_up(self, o: Json, rewind: "_Request", error: BaseException) -> Json:
         """Cancels a rewind for which `error` has ended the wait. Returns the Workspace if that was too late."""
@@ -202,7 +224,7 @@ class History:
             if drop.may_be_written:
                 error.add_note(f"The checkpoints before {oldest['checkpoint']} may still be dropped.")
             raise
-        drop.result(o)
+        drop.result(o, {})
         snapshots = await self._snapshots_before(o, oldest["checkpoint"])
         return Remains(snapshots, tuple(changes["writer"] for changes in o["status"].get("recovered", [])))
 
@@ -290,30 +312,30 @@ class _Request:
             return "RequestCanceled"
         return o["status"][self._field]["reason"] if self.number_in(o, "status") == self.number else None
 
-    def result(self, o: Json) -> Json:
-        """Returns the status of the request, which has ended, or raises its failure."""
+    def result(self, o: Json, names: Json) -> Json:
+        """Returns the status of the request, which has ended, or raises its failure with the paths in `names`."""
         result: Json = o["status"][self._field]
         if result["request"] != self.number:
             message = f"another caller's {self.description} has followed, so the result of this one is unknown"
             raise mount_error("ConcurrentChange", message)
         if result["reason"] != ("DryRun" if self._arguments.get("dryRun") else "Completed"):
-            error = mount_error(result["reason"], result.get("message", ""))
+            error = mount_error(result["reason"], names.get("message") or result.get("message", ""))
             if isinstance(error, ParentChangedError):
-                error.changed = tuple(result.get("changed", {}).get("paths", ()))
+                error.changed = tuple(names.get("changed", ()))
             raise error
         return result
 
 
-def _rewound(o: Json) -> Rewound:
+def _rewound(o: Json, names: Json) -> Rewound:
     warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
     result = o["status"]["rewind"]
-    changed, ignored = result.get("changed", {}), result.get("ignored", {})
+    changed, ignored = tuple(names.get("changed", ())), tuple(names.get("ignored", ()))
     return Rewound(
         _checkpoint(o, result["checkpoint"]),
         _checkpoint(o, result["previous"]),
-        changed=tuple(changed.get("paths", ())),
-        ignored=tuple(ignored.get("paths", ())),
-        unlisted=changed.get("more", 0) + ignored.get("more", 0),
+        changed=changed,
+        ignored=ignored,
+        unlisted=result.get("changed", 0) + result.get("ignored", 0) - len(changed) - len(ignored),
     )
 
 

@@ -110,7 +110,7 @@ class Rewound:
     ignored: tuple[str, ...] = ()
     """The topmost ignored paths, such as a log or ".git/", whose changes a promotion has dropped."""
     unlisted: int = 0
-    """The number of further paths. `changed` and `ignored` each list at most 20."""
+    """The number of further paths. `changed` and `ignored` each list at most 20, or none if their export fails."""
 
 
 @dataclass(frozen=True)
