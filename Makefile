@@ -131,7 +131,7 @@ $(PYTHON_BUILD)/installed:
 PYTHON_DEPS := $(CACHE)/python-deps-$(shell $(SHA256) python/requirements-test.txt | cut -c1-12)
 
 .PHONY: check-python
-check-python: $(PYTHON_DEPS)/installed $(HELM)/installed kubernetes ## lint, type-check and test the Python client (python3-venv, micromamba)
+check-python: check-openai-agents $(PYTHON_DEPS)/installed $(HELM)/installed kubernetes ## lint, type-check and test the Python client (python3-venv, micromamba)
 	cd python && $(PYTHON_DEPS)/bin/ruff check . ../examples/service && $(PYTHON_DEPS)/bin/ruff format --diff . ../examples/service
 	cd python && $(PYTHON_DEPS)/bin/mypy
 	$(BUILD) -ldflags '-s -w' -o bin/ ./cmd/node-mounts-controller ./cmd/node-mounts ./test/clients
@@ -265,7 +265,7 @@ check-harbor: wheel $(HARBOR)/bin/harbor ## check the types and the requirements
 	$(HARBOR)/bin/pip install -q --dry-run --no-index "$$(echo bin/python/*.whl)[harbor]"
 	cd python && $(HARBOR)/bin/mypy src/node_mounts/harbor.py
 
-# OpenAI's Agents SDK. Only one test of `make soak` runs it with the adapter.
+# OpenAI's Agents SDK, for the adapter's types and for its test in `make soak`.
 OPENAI_PACKAGE := openai-agents==0.30.0
 OPENAI_AGENTS  := $(PYTHON_DEPS)-$(subst ==,-,$(OPENAI_PACKAGE))
 e2e: export NODE_MOUNTS_OPENAI_AGENTS = $(OPENAI_AGENTS)

@@ -128,7 +128,10 @@ func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, for
 	var sent *v1alpha1.Workspace
 	w, err := c.updateWhen(ctx, to.Namespace, name, caller, isFree, func(w *v1alpha1.Workspace) {
 		number := max(w.Spec.Rewind.Request, w.Status.Rewind.Request) + 1
-		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest, Force: force}
+		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest}
+		if force {
+			w.Spec.Rewind.ForceRequest = number
+		}
 		if to.Workspace != name {
 			w.Spec.Rewind.Fork = to.Workspace
 		}

@@ -129,7 +129,7 @@ type DroppedCheckpoints struct {
 // RewindRequest replaces a workspace's files with the files of an earlier checkpoint or of a fork. The current state is
 // saved first, and the rewind adds a new checkpoint, so a second rewind can undo the first.
 //
-// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.force) && self.force) == (has(oldSelf.force) && oldSelf.force) && (has(self.dryRun) && self.dryRun) == (has(oldSelf.dryRun) && oldSelf.dryRun) && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
+// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.forceRequest) ? self.forceRequest : 0) == (has(oldSelf.forceRequest) ? oldSelf.forceRequest : 0) && (has(self.dryRunRequest) ? self.dryRunRequest : 0) == (has(oldSelf.dryRunRequest) ? oldSelf.dryRunRequest : 0) && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
 type RewindRequest struct {
 	// request starts a rewind when it is set higher than status.rewind.request. The rewind is finished when
 	// status.rewind.request reaches this number.
@@ -154,17 +154,21 @@ type RewindRequest struct {
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
-	// force promotes the fork even if this workspace has changed since the fork started, or since the fork's last
-	// promotion. Without force, such a promotion ends with the reason ParentChanged, unless this workspace is a root
-	// filesystem. It has no effect without fork.
+	// forceRequest, if it equals request, promotes the fork even if this workspace has changed since the fork started,
+	// or since the fork's last promotion. Otherwise such a promotion ends with the reason ParentChanged, unless this
+	// workspace is a root filesystem. It is a number, so that a later merge patch does not inherit it.
 	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
-	Force bool `json:"force,omitzero"`
-	// dryRun saves this workspace and checks the promotion, but replaces no file. Unless the promotion is refused, it
-	// ends with the reason DryRun. It has no effect without fork.
+	ForceRequest int64 `json:"forceRequest,omitempty"`
+	// dryRunRequest, if it equals request, saves this workspace and checks the promotion, but replaces no file. Unless
+	// the promotion is refused, it ends with the reason DryRun. It has no effect without fork.
 	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
-	DryRun bool `json:"dryRun,omitzero"`
+	DryRunRequest int64 `json:"dryRunRequest,omitempty"`
 	// cancel withdraws the request. If the rewind is not finished yet, it ends with the reason RequestCanceled.
 	//
 	// +optional

@@ -87,6 +87,8 @@ func (c filesCall) plan(workdir, dir string, creator account) (filesPlan, error)
 		case !mnt.Within(workdir, resolved):
 			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q leads to %q, which is outside the workdir %s", path, resolved, workdir),
 				"pass a path in the workdir, or use a command")
+		case c.noFollow && resolved == workdir: // sandboxd would delete all files, and then report a refusal
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q is the workdir itself", path), "name a path in it, or use a command")
 		case len(plan.Paths) > 0 && strings.HasSuffix(path, "/") && !isDir(plan.Paths[0]): // sandboxd would drop the slash
 			return filesPlan{}, cmdline.Usage(fmt.Errorf("the destination %q names a directory", path), "add the file's name to it")
 		}

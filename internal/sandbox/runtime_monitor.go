@@ -22,8 +22,9 @@ const monitorVariable = "NODE_MOUNTS_MONITOR"
 const (
 	// A filesystem with less space counts as full. ext4 refuses a write that does not fit as a whole.
 	minFreeBytes  = 2 << 20
-	minFreeInodes = 8
-	// fastestWrite is in bytes per second. A filesystem is sampled again before such a writer could have filled it.
+	minFreeInodes = 64
+	// These are bytes and files per second. A filesystem is sampled again before such a writer could have filled it.
+	fastestCreate = 200_000
 	fastestWrite      = 1 << 30
 	minSampleInterval = 5 * time.Millisecond
 	maxSampleInterval = 250 * time.Millisecond
@@ -94,10 +95,13 @@ func becomesFull(ctx context.Context, dir string) bool {
 		}
 		isLast := ctx.Err() != nil
 		var fs unix.Statfs_t
-		if unix.Statfs(dir, &fs) != nil || fs.Flags&unix.ST_RDONLY != 0 { // it was unmounted meanwhile
+		if unix.Statfs(dir, &fs) != nil {
 			return false
 		}
 		free := float64(fs.Bavail) * float64(fs.Bsize)
+		if size := float64(fs.Blocks) * float64(fs.Bsize); size <= minFreeBytes { // the tree beneath an unmounted copy
+			return false
+		}
 		lacksInodes := fs.Files > 0 && fs.Ffree < minFreeInodes // some filesystems count none
 		if free < minFreeBytes || lacksInodes {
 			return true
@@ -105,7 +109,11 @@ func becomesFull(ctx context.Context, dir string) bool {
 		if isLast {
 			return false
 		}
-		interval = min(max(time.Duration(free/fastestWrite*float64(time.Second)), minSampleInterval), maxSampleInterval)
+		secondsToFill := min(free/fastestWrite, maxSampleInterval.Seconds())
+		if fs.Files > 0 {
+			secondsToFill = min(secondsToFill, float64(fs.Ffree)/fastestCreate)
+		}
+		interval = max(time.Duration(secondsToFill*float64(time.Second)), minSampleInterval)
 	}
 }
 

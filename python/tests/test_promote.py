@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 from agent import save_files
-from cluster import Cluster, Json
+from cluster import Cluster, Json, adas, until
 
 from node_mounts import Checkpoint, Client, MountError, ParentChangedError, Process, Rewound, Workspace
 from node_mounts._export import Export
@@ -58,6 +58,17 @@ def test_a_changed_parent_is_replaced_only_by_force(either: Client, family: Fami
     either.rewind(family.parent, forced.previous, user="ada")
     with pytest.raises(ParentChangedError):  # the earlier force=True does not stay in the spec
         either.promote(family.parent, family.fork, user="ada")
+
+
+def test_a_merge_patch_does_not_inherit_force(mounts: Client, family: Family) -> None:
+    mounts.promote(family.parent, family.fork, force=True, user="ada")
+    family.edit_parent(notes="mine")
+    cluster = family.cluster
+    path = cluster.path("workspaces", adas(family.parent))
+    number = cluster.call("GET", path)["spec"]["rewind"]["request"] + 1
+    cluster.call("PATCH", path, {"spec": {"rewind": {"request": number}}})
+    until(lambda: cluster.call("GET", path)["status"]["rewind"]["request"] == number)
+    assert cluster.call("GET", path)["status"]["rewind"]["reason"] == "ParentChanged"
 
 
 def test_no_object_names_a_file(mounts: Client, family: Family) -> None:

@@ -8,8 +8,8 @@ from cluster import Json
 
 from node_mounts import MountError, Secret
 from node_mounts._errors import api_error, mount_error, warn
+from node_mounts._keys import SECRETS_ANNOTATION, Keys
 from node_mounts._sync import run_blocking
-from node_mounts.sandboxes._keys import SECRETS_ANNOTATION, Keys
 
 ENTRIES = {"keys": Secret("keys", "ada-keys").to_dict()}
 WITHOUT_SECRETS = {"annotations": {SECRETS_ANNOTATION: ""}}

@@ -25,8 +25,7 @@ func (s *sharedNode) promotionKeepsUnsavedEdit(t *testing.T) {
 		t.Fatalf("the result is %+v", result)
 	}
 	parent.mustFind("w/mine", true)
-	third.Force = true
-	parent.rewind(third)
+	parent.rewind(parent.forced(third))
 	parent.mustFind("w/third", true)
 	parent.mustFind("w/mine", false)
 	parent.rewind(v1alpha1.RewindRequest{Checkpoint: parent.workspace.Status.Rewind.Previous.Number})

@@ -111,7 +111,7 @@ func (s *sharedNode) attack(t *testing.T, tree hostileTree, base *v1alpha1.GitSo
 		samples = append(samples, fork.plant(tree, "second")...)
 	})
 	s.whileAdaWorks(t, "promotion", func() {
-		eve.rewind(v1alpha1.RewindRequest{Fork: fork.workspace.Name, Checkpoint: fork.checkpoint(), Force: true})
+		eve.rewind(eve.forced(v1alpha1.RewindRequest{Fork: fork.workspace.Name, Checkpoint: fork.checkpoint()}))
 		mustContain(t, eve.workdir(), samples)
 		fork.end()
 	})
@@ -252,6 +252,12 @@ func (w *workspaceWorld) rewind(to v1alpha1.RewindRequest) {
 	if result := w.tryRewind(to); result.Checkpoint.Number == 0 {
 		w.t.Fatalf("the rewind has failed: %+v", result)
 	}
+}
+
+// forced forces a promotion that is the workspace's next request.
+func (w *workspaceWorld) forced(promotion v1alpha1.RewindRequest) v1alpha1.RewindRequest {
+	promotion.ForceRequest = w.workspace.Spec.Rewind.Request + 1
+	return promotion
 }
 
 func (w *workspaceWorld) tryRewind(to v1alpha1.RewindRequest) v1alpha1.RewindResult {

@@ -467,17 +467,23 @@ spec:
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
-                  dryRun:
+                  dryRunRequest:
                     description: |-
-                      dryRun saves this workspace and checks the promotion, but replaces no file. Unless the promotion is refused, it
-                      ends with the reason DryRun. It has no effect without fork.
-                    type: boolean
-                  force:
+                      dryRunRequest, if it equals request, saves this workspace and checks the promotion, but replaces no file. Unless
+                      the promotion is refused, it ends with the reason DryRun. It has no effect without fork.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  forceRequest:
                     description: |-
-                      force promotes the fork even if this workspace has changed since the fork started, or since the fork's last
-                      promotion. Without force, such a promotion ends with the reason ParentChanged, unless this workspace is a root
-                      filesystem. It has no effect without fork.
-                    type: boolean
+                      forceRequest, if it equals request, promotes the fork even if this workspace has changed since the fork started,
+                      or since the fork's last promotion. Otherwise such a promotion ends with the reason ParentChanged, unless this
+                      workspace is a root filesystem. It is a number, so that a later merge patch does not inherit it.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
                   fork:
                     description: |-
                       fork names a Workspace to promote: its files replace this workspace's files, without merging. It must be a fork
@@ -507,10 +513,11 @@ spec:
                   rule: 'self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint
                     && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest)
                     ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") ==
-                    (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.force) &&
-                    self.force) == (has(oldSelf.force) && oldSelf.force) && (has(self.dryRun)
-                    && self.dryRun) == (has(oldSelf.dryRun) && oldSelf.dryRun) &&
-                    (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
+                    (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.forceRequest)
+                    ? self.forceRequest : 0) == (has(oldSelf.forceRequest) ? oldSelf.forceRequest
+                    : 0) && (has(self.dryRunRequest) ? self.dryRunRequest : 0) ==
+                    (has(oldSelf.dryRunRequest) ? oldSelf.dryRunRequest : 0) && (has(self.cancel)
+                    && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
               saveIntervalSeconds:
                 description: saveIntervalSeconds is the time between saves while the
                   workspace is mounted and has changes. Defaults to 300.

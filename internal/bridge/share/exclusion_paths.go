@@ -118,9 +118,13 @@ func (r pathResolver) isDir(local string) bool {
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == path.Base(local) && e.IsDir() })
 }
 
-// isBesideFolder reports whether a pattern looks like the absolute path of something near the folder, as
-// /home/ada/tesis/.env does for /home/ada/thesis.
+// isBesideFolder reports whether a pattern looks like an absolute path that was meant to be in the folder. For the
+// folder /home/ada/thesis, those are /home/ada/tesis/.env, and /mnt/datalayer/thesis/.env as the sandbox sees it.
 func (r pathResolver) isBesideFolder(pattern string) bool {
 	names := strings.Split(strings.TrimSuffix(pattern, "/"), "/")
-	return len(names) > 3 && names[0] == "" && strings.HasPrefix(filepath.ToSlash(r.folder), "/"+names[1]+"/")
+	if len(names) <= 3 || names[0] != "" {
+		return false
+	}
+	containsFolderName := slices.Contains(names[2:len(names)-1], filepath.Base(r.folder))
+	return containsFolderName || strings.HasPrefix(filepath.ToSlash(r.folder), "/"+names[1]+"/")
 }

@@ -80,7 +80,7 @@ func TestAnExclusionThatWouldHideNothingIsRefused(t *testing.T) {
 	for want, texts := range map[string][]string{
 		"empty":              {"", " ", `""`},
 		"whole folder":       {".", "./", "/", dir, dir + "/", "~/my thesis"},
-		"outside the folder": {"..", "../.env", `..\.env`, "~", "~/.env", home + "/my tesis/.env"},
+		"outside the folder": {"..", "../.env", `..\.env`, "~", "~/.env", home + "/my tesis/.env", "/mnt/datalayer/my thesis/.env"},
 		"own flag or line":   {".env,*.pem", ".env, later", ".env,", ".env;later", "*.{pem,key}", `".env","later"`, ".env later", "- ./.env", ".env\tlater"},
 		"comment":            {".env # keys"},
 		"variable":           {"$HOME/my thesis/.env", "$PWD/.env", `%USERPROFILE%\.env`, "~ada/.env", `$env:HOME\.env`},

@@ -27,7 +27,7 @@ func (p *planner) decidePromotion(q request, next *records.Record) {
 		return
 	case isRefused:
 		q.end(q.number, refusal.Reason, refusal.Message)
-	case p.w.Spec.Rewind.DryRun:
+	case p.w.Spec.Rewind.DryRunRequest == q.number:
 		q.end(q.number, v1alpha1.ReasonDryRun, "the promotion would be accepted, and nothing has changed")
 	default:
 		_ = next.RequestPromotion(q.number, p.promotion.fork.ref()) // the request is new
@@ -71,7 +71,7 @@ func (p *planner) checkPromotion() (isDecided bool, refusal error) {
 // ignoresChanges reports whether a promotion replaces the workspace's changes. Nearly every command changes a root.
 func ignoresChanges(w *v1alpha1.Workspace, head records.Record) bool {
 	isRoot := w.Status.Target == rootfs.Target && head.Base.Kind == grant.KindImage
-	return w.Spec.Rewind.Force || isRoot
+	return w.Spec.Rewind.ForceRequest == w.Spec.Rewind.Request || isRoot
 }
 
 // unknownChanges names the whole workspace.

@@ -55,8 +55,8 @@ func (f *workspaces) forkWith(origin *v1alpha1.Workspace, names ...string) *v1al
 	return fork
 }
 
-func forced(r *v1alpha1.RewindRequest) { r.Force = true }
-func dryRun(r *v1alpha1.RewindRequest) { r.DryRun = true }
+func forced(r *v1alpha1.RewindRequest) { r.ForceRequest = r.Request }
+func dryRun(r *v1alpha1.RewindRequest) { r.DryRunRequest = r.Request }
 
 // expectPromotion requests a promotion, and checks its result and the changes that it names.
 func (f *workspaces) expectPromotion(fork, into *v1alpha1.Workspace, reason string, changed ...string) {

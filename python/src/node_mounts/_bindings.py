@@ -113,6 +113,10 @@ class Binding:
         """Returns the entry of status.workspaces, or an empty object."""
         return next((w for w in self.workspace_statuses if (w["target"], w["name"]) == (target, name)), {})
 
+    def created_workspaces(self) -> set[str]:
+        """Returns the names of the workspaces that the present templates have created."""
+        return {status["name"] for status in self.workspace_statuses if status.get("created")}
+
     def next_attempt(self, target: str) -> int:
         """Returns the attempt for the target's template. The controller applies a failed one again only if it rises."""
         attempt: int = template_of(self.entries[target]).get("attempt", 0)

@@ -1,8 +1,9 @@
 """Converts between a Checkpoint and its forms in the API."""
 
+from collections.abc import Sequence
 from datetime import datetime
 
-from ._errors import invalid_argument, plain_text
+from ._errors import invalid_argument, mount_error, plain_text
 from ._object_names import Names
 from ._types import Checkpoint, Json
 
@@ -39,3 +40,15 @@ def select_checkpoint(checkpoint: Checkpoint | int, workspace: str, namespace: s
         remedy = "Pass a result of save_workspace() or checkpoints(), or its number."
         raise invalid_argument(argument, f"{checkpoint!r} is neither a Checkpoint nor its number", remedy=remedy)
     return {"checkpoint": checkpoint}
+
+
+def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, workspace: str) -> Checkpoint:
+    """Returns one of the checkpoints that the workspace "NAMESPACE/NAME" keeps."""
+    if isinstance(desired, Checkpoint) and f"{desired.namespace}/{desired.workspace}" != workspace:
+        raise invalid_argument("checkpoint", f"it is of the workspace {desired.workspace}, and not of {workspace}")
+    number = desired.number if isinstance(desired, Checkpoint) else desired
+    for checkpoint in kept:
+        has_other_content = isinstance(desired, Checkpoint) and checkpoint.digest != desired.digest
+        if checkpoint.number == number and not has_other_content:
+            return checkpoint
+    raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")

@@ -75,11 +75,11 @@ class History:
         return _rewound(*await self._rewind(o, _select(o, checkpoint, "checkpoint")))
 
     async def promote(self, workspace: str, fork: Checkpoint | str, force: bool, user: str | None) -> Rewound:
-        return _rewound(*await self._promote(workspace, fork, {"force": bool(force) or None}, user))
+        return _rewound(*await self._promote(workspace, fork, {"forceRequest": bool(force) or None}, user))
 
     async def check_promotion(self, workspace: str, fork: Checkpoint, force: bool, user: str | None) -> None:
         """Raises what the controller would refuse `promote` with, and replaces no file."""
-        await self._promote(workspace, fork, {"force": bool(force) or None, "dryRun": True}, user)
+        await self._promote(workspace, fork, {"forceRequest": bool(force) or None, "dryRunRequest": True}, user)
 
     async def _promote(self, workspace: str, fork: Checkpoint | str, options: Json, user: str | None) -> _Outcome:
         o = await self._workspaces.get(workspace, user)
@@ -99,7 +99,8 @@ class History:
         return await self.save(qualified(namespace, name), None, user)
 
     async def _rewind(self, o: Json, target: Json) -> _Outcome:
-        rewind = _Request("rewind", dict.fromkeys(("fork", "digest", "force", "dryRun", "cancel")) | target)
+        earlier_fields = ("fork", "digest", "forceRequest", "dryRunRequest", "cancel")
+        rewind = _Request("rewind", dict.fromkeys(earlier_fields) | target)
         try:
             o = await self._until_ended(o, rewind)
             names = await self._read_names(o, rewind)  # _give_up adds the outcome to an interrupt here too
@@ -281,7 +282,8 @@ class _Request:
         self._arguments = arguments
 
     def fields(self) -> Json:
-        return self._arguments | {"request": self.number}
+        numbered = {key: self.number for key in ("forceRequest", "dryRunRequest") if self._arguments.get(key)}
+        return self._arguments | numbered | {"request": self.number}
 
     def number_in(self, o: Json, part: str) -> int:
         return int(o[part].get(self._field, {}).get("request", 0))
@@ -318,7 +320,7 @@ class _Request:
         if result["request"] != self.number:
             message = f"another caller's {self.description} has followed, so the result of this one is unknown"
             raise mount_error("ConcurrentChange", message)
-        if result["reason"] != ("DryRun" if self._arguments.get("dryRun") else "Completed"):
+        if result["reason"] != ("DryRun" if self._arguments.get("dryRunRequest") else "Completed"):
             error = mount_error(result["reason"], names.get("message") or result.get("message", ""))
             if isinstance(error, ParentChangedError):
                 error.changed = tuple(names.get("changed", ()))

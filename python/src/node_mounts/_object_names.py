@@ -1,6 +1,7 @@
 """Derives the names of the workspaces and snapshots of a service's users, as docs/reference/workspaces.md defines."""
 
 import hashlib
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -63,6 +64,11 @@ class Names:
         """Returns the name of this user's SandboxClaim whose workdir is the workspace."""
         identity = f"{self.policy}/{self.to_object(workspace)}/{self.user or ''}"  # as in client/sandboxes.go
         return "workspace-" + hashlib.sha256(identity.encode()).hexdigest()[:32]
+
+
+def digest(value: object) -> str:
+    """Returns a short stand-in for a JSON value, which fits into a label."""
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
 
 
 def is_claim_of_workspace(name: str) -> bool:

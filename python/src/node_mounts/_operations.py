@@ -38,6 +38,7 @@ from ._errors import (
 )
 from ._export import Export
 from ._history import History
+from ._keys import withdraw_unmounted
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._object_names import qualified
 from ._pods import POLL_INTERVAL, find_problem, raise_problem
@@ -338,7 +339,9 @@ class Operations:
         while True:
             with self._races.suppressed():
                 affected = []
-                for binding in await self._bindings_with(scope, targets, is_own):
+                bindings = await self._bindings_with(scope, targets, is_own)
+                await withdraw_unmounted(self.api, scope, bindings, targets)
+                for binding in bindings:
                     present = found.setdefault(binding.name, set())
                     present |= binding.targets() & set(targets)
                     if not present:

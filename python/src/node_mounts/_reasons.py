@@ -232,7 +232,7 @@ REMEDIES = {
     "CheckpointPinned": "Delete the forks that the message names, or unpin the checkpoint.",
     "WorkspaceRequired": "Mount it as a temporary workspace: with --temporary in the CLI, temporary=True in Python, or workspace.template.temporary in a MountBinding.",
     "WorkspaceBusy": "End the process that the message names, or have it leave the directory and close its files. Then rewind again.",
-    "ParentChanged": "Fork the workspace again, and apply the first fork's patch there. To drop the workspace's changes instead, promote with --force, or with spec.rewind.force.",
+    "ParentChanged": "Fork the workspace again, and apply the first fork's patch there. To drop the workspace's changes instead, promote with --force, or with spec.rewind.forceRequest.",
     "RewindFailed": "Remove the cause that the message names, and rewind again.",
     "DropHistoryFailed": "Remove the cause that the message names, and drop the history again.",
     "RequestCanceled": "Remove the cause that the message names. If the request is still needed, repeat it with a higher number.",

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from ._api import CLAIMS, SANDBOXES, WORKSPACES, Api, unless_not_found
-from ._errors import ApiError, NodeMountsError
+from ._errors import ApiError, NodeMountsError, warn
 from ._object_names import Names, ObjectName, qualified
 from ._pods import is_node_not_ready
 from ._scope import read_pod
@@ -18,7 +18,10 @@ _SYMPTOMS = ("NodeNotReady", "WorkspaceInUse", "CommandInterrupted")
 
 async def take_over(api: Api, workspaces: Workspaces, workspace: str, writer: str, user: str | None) -> None:
     """If the writer is in a sandbox, that sandbox could otherwise neither continue nor be replaced."""
+    is_retry = (await workspaces.get(workspace, user))["spec"].get("takeover") == writer
     o = await workspaces.set_takeover(workspace, writer, user)
+    if o["status"].get("writer") != writer and not is_retry:
+        warn(f"nothing was taken over: {writer!r} is not the writer of the workspace {workspace}")
     if o["status"].get("writer") != writer or not await _is_in_sandbox(api, o):
         return
     namespace, owner = o["metadata"]["namespace"], Names.of(o["spec"])
@@ -28,7 +31,8 @@ async def take_over(api: Api, workspaces: Workspaces, workspace: str, writer: st
             name = qualified(namespace, ObjectName(other["metadata"]["name"]))
             await workspaces.set_takeover(name, other["status"]["writer"], None)
     for claim in await api.list(CLAIMS, namespace, f"{USER_LABEL}={user_digest(owner.policy, owner.user)}"):
-        if claim.get("status", {}).get("sandbox", {}).get("name") == o["status"]["podName"]:
+        has_pod = claim.get("status", {}).get("sandbox", {}).get("name") == o["status"]["podName"]
+        if has_pod and "volumeClaimTemplates" not in claim["spec"]:  # its deletion would delete those volumes
             await api.delete(CLAIMS, claim)
 
 

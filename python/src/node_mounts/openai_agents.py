@@ -6,20 +6,20 @@ entries at each start. Here the files are in a workspace, which outlives the ses
 
 import io
 import shlex
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
 from http import HTTPStatus
 from pathlib import Path, PurePosixPath
-from typing import Literal
+from typing import Any, Literal
 
 from agents.sandbox import Manifest
 from agents.sandbox.entries import BaseEntry, Dir, Mount, resolve_workspace_path
 from agents.sandbox.errors import (
-    ExecTimeoutError,
     WorkspaceArchiveReadError,
     WorkspaceArchiveWriteError,
     WorkspaceReadNotFoundError,
 )
-from agents.sandbox.materialization import MaterializedFile
+from agents.sandbox.materialization import MaterializationResult, MaterializedFile
 from agents.sandbox.session import BaseSandboxClient, BaseSandboxSession, SandboxSession, SandboxSessionState
 from agents.sandbox.snapshot import NoopSnapshot, SnapshotBase, SnapshotSpec
 from agents.sandbox.types import ExecResult, User
@@ -27,6 +27,7 @@ from k8s_agent_sandbox.exceptions import SandboxRequestError
 
 from ._errors import InvalidArgumentError, invalid_argument, mount_error
 from .sandboxes import AsyncSandbox
+from .sandboxes._paths import check_path
 
 __all__ = ["NodeMountsSandboxClient"]
 
@@ -62,7 +63,24 @@ class _KeepsFiles(BaseSandboxSession):
         return manifest.model_copy(update={"entries": missing})
 
     async def _apply_entry_batch(self, entries: Entries, *, base_dir: Path) -> list[MaterializedFile]:
-        return await super()._apply_entry_batch(await self._missing(entries), base_dir=base_dir)
+        missing = await self._missing(entries)
+        async with self._deleted_on_failure(path for path, _ in missing):
+            return await super()._apply_entry_batch(missing, base_dir=base_dir)
+
+    async def _apply_manifest(self, **options: Any) -> MaterializationResult:
+        missing = await self._manifest_for_application()
+        async with self._deleted_on_failure(Path(missing.root, path) for path in missing.entries):
+            return await super()._apply_manifest(**options)
+
+    @asynccontextmanager
+    async def _deleted_on_failure(self, paths: Iterable[Path]) -> AsyncIterator[None]:
+        """The next run would skip an incomplete entry. The root stays, because other callers write there."""
+        try:
+            yield
+        except Exception:
+            root = Path(self.state.manifest.root)
+            await self.exec("rm", "-rf", "--", *(path for path in paths if path != root), shell=False)
+            raise
 
     async def _missing(self, entries: Entries) -> list[tuple[Path, BaseEntry]]:
         missing = []
@@ -91,6 +109,15 @@ class _Session(_KeepsFiles):
         self._files = sandbox.files
         self._is_started = False
 
+    def normalize_path(self, path: Path | str, *, for_write: bool = False) -> Path:
+        """The SDK would turn "~/.npmrc" into a file of the workspace."""
+        normalized = super().normalize_path(path, for_write=for_write)
+        try:
+            check_path(normalized.as_posix().removeprefix(f"{self.state.manifest.root}/"))
+        except InvalidArgumentError as error:
+            raise WorkspaceArchiveWriteError(path=normalized, cause=error) from error
+        return normalized
+
     async def _after_start(self) -> None:
         self._is_started = True
 
@@ -104,8 +131,7 @@ class _Session(_KeepsFiles):
         script = "exec " + shlex.join(map(str, command))
         env = await self.state.manifest.environment.resolve()
         result = await self._sandbox.commands.run(script, command_timeout=timeout or COMMAND_TIMEOUT, env=env)
-        if result.timed_out:
-            raise ExecTimeoutError(command=command, timeout_s=timeout or COMMAND_TIMEOUT)
+        # The SDK's error for a timeout would hide the output from the model. The result's stderr names the timeout.
         return ExecResult(stdout=result.stdout.encode(), stderr=result.stderr.encode(), exit_code=result.exit_code)
 
     async def read(self, path: Path, *, user: str | User | None = None) -> io.IOBase:

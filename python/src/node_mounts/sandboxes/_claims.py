@@ -167,7 +167,7 @@ class Claims:
             session: Session = sandbox._session
             try:
                 if self._is_own(await session.running_claim(END_TIMEOUT) or session.lease.object):
-                    await self.terminate(sandbox, END_TIMEOUT)
+                    await self.terminate(sandbox, END_TIMEOUT, only_own_workspaces=True)
             except NodeMountsError as error:
                 if error.reason not in ("WorkspaceNotFound", "PolicyDenied"):  # the name is another conversation's
                     _log_failure(session.claim.namespace, session.claim.name, error)
@@ -217,11 +217,11 @@ class Claims:
             check_user(claim, bindings, self._policy, user)
         return Session(self._call, claim, Request.like(claim, user, self._lifetime, self._id))
 
-    async def terminate(self, sandbox: Any, timeout: float) -> None:
+    async def terminate(self, sandbox: Any, timeout: float, *, only_own_workspaces: bool = False) -> None:
         """The SDK's method deletes the claim by its name, which may have become another sandbox's."""
         session: Session = sandbox._session
         if sandbox.claim_name:
-            await session.delete_claim(timeout)
+            await session.delete_claim(timeout, only_own_workspaces=only_own_workspaces)
             self._sdk._untrack(self._sdk._active_connection_sandboxes, sandbox)
             key = session.claim.namespace, session.claim.name
             if key not in self._sdk._active_connection_sandboxes:
@@ -254,8 +254,9 @@ class Claims:
             session: Session = tracked._session
             exists = session.can_wake or await session.lease.read(self._call(END_TIMEOUT).api) is not None
             await self.terminate(tracked, END_TIMEOUT)
-            if exists or user is None:  # a later claim of that name may be another user's
-                return exists
+            if exists:
+                return True
+            user = session.user  # a later claim of that name may be another user's
         user = self._user if user is None else user
         with unless_not_found():
             session = await self._find(name, namespace, user, END_TIMEOUT, of_any_user=user is None)

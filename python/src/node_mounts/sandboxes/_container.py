@@ -1,7 +1,7 @@
 """Finds the container of sandboxd in a Pod's status."""
 
+from .._object_names import digest
 from .._types import Json
-from ._request import digest
 
 
 def sandboxd_status(pod: Json) -> Json:

@@ -13,13 +13,13 @@ from k8s_agent_sandbox.constants import CLIENT_REQUEST_TIME_ANNOTATION, CREATED_
 from .._api import BINDINGS, CLAIMS, RETRY_INTERVAL, Api, unless_not_found
 from .._bindings import Binding
 from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
+from .._keys import Keys
 from .._mounts import Workspace, generated_names
 from .._operations import Operations
 from .._retained import until_deleted
 from .._takeover import find_stranded, name_takeover
 from .._types import Json
 from ._failures import until_ready, warn_of_lost_copies
-from ._keys import Keys
 from ._lease import has_ended, has_expired, shutdown_time
 from ._owners import bindings_of, check_user, not_this_users
 from ._request import IDLE_LABEL, STARTING_LABEL, IfExists, Request, idle_timeout_of, is_copy

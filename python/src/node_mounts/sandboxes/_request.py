@@ -1,7 +1,5 @@
 """What a call of create_sandbox asks for, and the labels in which its SandboxClaim records that."""
 
-import hashlib
-import json
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -14,7 +12,7 @@ from k8s_agent_sandbox.utils import construct_sandbox_claim_lifecycle_spec
 from .._bindings import Entries
 from .._errors import NodeMountsError, invalid_argument, mount_error
 from .._mounts import Mount, Workspace, generated_names
-from .._object_names import Names
+from .._object_names import Names, digest
 from .._types import Json
 from .._users import USER_LABEL, user_digest
 from ._lease import RENEW_TO
@@ -31,10 +29,6 @@ IDLE_LABEL = "mounts.datalayer.io/idle-timeout"
 CREATOR_LABEL = "mounts.datalayer.io/creator"
 # A claim has this label until a call has returned its sandbox. The value identifies the call that has created it.
 STARTING_LABEL = "mounts.datalayer.io/starting"
-
-
-def digest(value: object) -> str:
-    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:32]
 
 
 def idle_timeout_of(claim: Json) -> int | None:

@@ -6,12 +6,13 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
+from .._checkpoints import find_checkpoint
 from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error, warn
 from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
 from ._pause import pause
 from ._runtime import Runtime
-from ._session import Session, find_checkpoint
+from ._session import Session
 
 # How often a rewind is requested while the node finds a user of the workspace that the sandbox has not reported.
 ATTEMPTS = 3

@@ -7,17 +7,18 @@ from functools import partial
 
 from .._api import CLAIMS, WORKSPACES, Api, Repeated, unless_not_found
 from .._bindings import Binding, Entries, without_template
-from .._errors import MountError, NodeMountsError, api_error, invalid_argument, mount_error
+from .._checkpoints import find_checkpoint
+from .._errors import MountError, NodeMountsError, api_error, invalid_argument, mount_error, warn
 from .._export import Export
+from .._keys import Keys
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
-from .._object_names import Names, is_claim_of_workspace, qualified
+from .._object_names import Names, digest, is_claim_of_workspace, qualified
 from .._operations import Operations, Wait
 from .._retained import is_of_other_service
 from .._scope import find_access, is_same_user, read_pod
 from .._takeover import name_takeover
 from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
 from ._container import instance_of
-from ._keys import Keys
 from ._lease import Lease, has_ended, has_expired
 from ._owners import bindings_of, check_user
 from ._request import (
@@ -28,22 +29,9 @@ from ._request import (
     check_can_sleep,
     check_seconds,
     default_workdir,
-    digest,
     is_copy,
 )
 from ._temporary import delete_released, find_temporary
-
-
-def find_checkpoint(kept: Sequence[Checkpoint], desired: Checkpoint | int, workspace: str) -> Checkpoint:
-    """Returns one of the checkpoints that the workspace "NAMESPACE/NAME" keeps."""
-    if isinstance(desired, Checkpoint) and f"{desired.namespace}/{desired.workspace}" != workspace:
-        raise invalid_argument("checkpoint", f"it is of the workspace {desired.workspace}, and not of {workspace}")
-    number = desired.number if isinstance(desired, Checkpoint) else desired
-    for checkpoint in kept:
-        has_other_content = isinstance(desired, Checkpoint) and checkpoint.digest != desired.digest
-        if checkpoint.number == number and not has_other_content:
-            return checkpoint
-    raise mount_error("CheckpointNotFound", f"the workspace {workspace} has no checkpoint {number!r}")
 
 
 @dataclass(frozen=True)
@@ -83,6 +71,7 @@ class Session:
         self._workdir: str | None = None
         self._workdir_digest = metadata.get("labels", {}).get(WORKDIR_LABEL)
         self.changes_lost: dict[str, Loss] = {}
+        self._created: frozenset[str] = frozenset()  # the Workspaces that its mounts have created, as last seen
         self._unsaved: dict[str, Json] = {}  # after delete_claim, each workspace's last entry of status.workspaces
         # After delete_claim, the UIDs of the temporary workspaces that end with the sandbox, by name.
         self._temporary: dict[str, str] = {}
@@ -145,6 +134,7 @@ class Session:
         if claim is None:
             raise self._ended()
         self.entries = {target: entry for binding in bindings for target, entry in binding.entries.items()}
+        self._created = self._created.union(*(binding.created_workspaces() for binding in bindings))
         for binding in bindings:
             self.changes_lost = self.changes_lost | binding.losses(binding.entries)
         return bindings
@@ -333,6 +323,7 @@ class Session:
             raise invalid_argument("targets", "it is the workdir", self._workdir, "Call terminate() instead.")
         if ROOT_TARGET in targets:
             raise invalid_argument("targets", "it is the root", ROOT_TARGET, "Call terminate() instead.")
+        known = self.required.union(self.entries)
         await self.notice_sleep(timeout)
         if self.can_wake and self.lease.seems_over and await self.running_claim(timeout):
             with suppress(MountError):  # the Pod of another client's wake may have these targets, or may lack them
@@ -343,7 +334,9 @@ class Session:
         removed = {target: entry for target, entry in self.entries.items() if target in targets}
         await self._keys.withdraw(self._call(timeout).api, self._workdir_workspace(), removed, among=self.entries)
         async with self.awake():
-            await self._call(timeout).unmount(self.claim, targets, self.user)
+            found = await self._call(timeout).unmount(self.claim, targets, self.user)
+        if unknown := set(targets) - known.union(found):
+            warn(f"nothing was unmounted at {sorted(unknown)}: the sandbox {self.claim.name} has no such mount")
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
 
     async def extend(self, seconds: int, timeout: float) -> None:
@@ -354,8 +347,8 @@ class Session:
         if not await self.lease.extend(self._call(timeout).api, seconds):
             raise self._ended()
 
-    async def delete_claim(self, timeout: float) -> None:
-        """Ends the sandbox for good, and notes what `finish` acts on."""
+    async def delete_claim(self, timeout: float, *, only_own_workspaces: bool = False) -> None:
+        """Ends the sandbox for good, and notes what `finish` acts on. A workspace is its own if it has created it."""
         call = self._call(timeout)
         self._is_ending = True  # a wake now either fails, or already has the claim that this finds
         try:
@@ -371,6 +364,9 @@ class Session:
             # Another account's MountBinding can name any workspace.
             bindings = await self.select_own(await bindings_of(call.api, claim), timeout)
             entries += [entry for binding in bindings for entry in binding.entries.values()]
+            if only_own_workspaces:
+                created = self._created.union(*(binding.created_workspaces() for binding in bindings))
+                entries = [entry for entry in entries if entry.get("workspace", {}).get("name") in created]
             self._temporary = await find_temporary(call, self.claim.namespace, entries, self.user)
         self._wakes_with = {}
         self.lease = Lease(self._call, claim, None)

@@ -6,8 +6,9 @@ from typing import Any
 from .._bindings import Binding
 from .._errors import HeldError, MountError, TargetTakenError, mount_error
 from .._mounts import ROOT_TARGET, Mount, Secret
+from .._object_names import digest
 from ._pause import pause
-from ._request import WORKDIR_LABEL, digest
+from ._request import WORKDIR_LABEL
 from ._session import SameMount, Session
 
 # How long a failed call tries to undo its changes, in seconds.
@@ -87,20 +88,25 @@ class Update:
             if in_place:
                 await self._unmount(in_place)
         except HeldError as error:
-            raise NeedsOtherPodError("the call omits this mount, which is in use", error.target) from error
+            raise NeedsOtherPodError("the call omits this mount, which a process may use", error.target) from error
         except TargetTakenError as error:
             raise NeedsOtherPodError("the call changes this mount's source or options", error.target) from error
         if added := [mount for mount in self._mounts if mount.target not in self._present]:
             await self._add(added)
 
     async def _unmount(self, mounts: Sequence[Mount]) -> None:
-        """Asks the sandbox first, because an unmount takes effect even while a process uses the mount."""
+        """Asks the sandbox first, because an unmount takes effect even while a process uses the mount.
+
+        A command that runs in the workdir can open any mount at any time.
+        """
         runtime = self._sdk._claims.new_runtime(self._session)
+        used_by = {mount.target: mount.target for mount in mounts}
+        used_by[self._session.request.workdir or ""] = mounts[0].target
         try:
-            for mount in mounts:
-                async with pause(runtime, mount.target, False, self._remaining()) as (_, running):
+            for directory, target in used_by.items():
+                async with pause(runtime, directory, False, self._remaining()) as (_, running):
                     if running:
-                        raise mount_error("Held", "a process uses it", mount.target)
+                        raise mount_error("Held", "a process may use it", target)
         finally:
             await runtime.close()
         try:

@@ -7,6 +7,7 @@ import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import node_mounts
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from lab import KEYS, NAMESPACE, OPTIONS, POOL, claims
@@ -78,6 +79,7 @@ async def test_a_path_means_what_it_means_to_a_command(Client, ada):
             ("is not a directory", files.list, "list.json"),
             ("names a directory", files.move, "list.json", "docs/"),
             ("names a directory", files.write, "docs/", ""),
+            ("the workdir itself", files.delete, "/home/app/", True),
             ("levels of symlinks", files.write, "loop", ""),
         ]
         for reason, call, *arguments in refusals:
@@ -140,6 +142,36 @@ async def test_a_creator_does_not_end_the_claim_of_anothers_wake(Client, sandbox
     assert not later.is_suspended()
 
 
+@both_clients
+async def test_leaving_a_block_purges_only_the_forks_that_the_client_has_made(Client, sandboxes, ada):
+    fork = sandboxes.create_sandbox(POOL, **ada.call).fork()
+    fork.suspend()
+    async with opened(Client, user=ada.name) as client:
+        viewer = await do(client.create_sandbox(POOL, mounts=[KEYS, Workspace("app", fork.workspaces["app"])]))
+        await do((await do(viewer.fork())).suspend())
+    assert ada.workspaces() == {"app", fork.workspaces["app"]}
+
+
+@both_clients
+async def test_a_mount_is_omitted_only_while_no_command_runs(Client, sandboxes, ada):
+    owner = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[Workspace("data", "data", size="16Mi"), ada.app])
+    turn = await run(owner, TURN)
+    async with opened(Client, user=ada.name) as client:
+        with pytest.raises(NodeMountsError, match="ReplacementRequired: data"):
+            await do(client.create_sandbox(POOL, mounts=[ada.app]))
+        await run(owner, f"touch ../data/work; kill {turn}; while test -e /proc/{turn}; do sleep 0.1; done")
+        assert await run(await do(client.create_sandbox(POOL, mounts=[ada.app])), "ls /home") == "app"
+
+
+@both_clients
+async def test_deleting_a_sandbox_ends_the_pod_that_has_replaced_its_own(Client, sandboxes, ada):
+    async with opened(Client, user=ada.name) as client:
+        name = (await do(client.create_sandbox(POOL, mounts=[KEYS, ada.app]))).claim_name
+        sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app], replace=True)
+        assert await do(client.delete_sandbox(name))
+        assert claims() == []
+
+
 def test_the_exit_of_a_process_ends_no_shared_sandbox(sandboxes, ada):
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
     program = f"""import asyncio; from lab import *; from node_mounts.sandboxes import *
@@ -199,6 +231,13 @@ async def test_a_secret_stays_withdrawn_until_a_call_mounts_it(Client, ada):
         await do(new.suspend())
         await is_refused(old)
 
+        new = await do(client.create_sandbox(POOL, mounts=[KEYS, ada.app]))
+        with pytest.warns(UserWarning, match="nothing was unmounted"):
+            await do(new.unmount("key"))
+        node_mounts.Client(policy="coding-agent", namespace=NAMESPACE).unmount(new, "keys", user=ada.name)
+        await do(new.suspend())
+        await is_refused(old)
+
 
 @both_clients
 async def test_a_timeout_keeps_the_output(Client, ada):
@@ -225,6 +264,8 @@ async def test_a_workspace_that_was_full_during_a_command_is_reported(Client, ad
         with pytest.warns(WorkspaceWarning, match="(?s)NoSpace: app: .*full.*size="):
             result = await do(sandbox.commands.run(f"{install}; sleep 0.3; rm -r modules; echo ENOENT >&2; exit 1"))
         assert (result.exit_code, result.stderr) == (1, "ENOENT\n")
+        with pytest.warns(WorkspaceWarning, match="NoSpace"):
+            await run(sandbox, "mkdir files; i=0; while true >files/$i; do i=$((i+1)); done; sleep 0.3; rm -r files")
         await run(sandbox, "head -c 20000000 /dev/zero >fits")  # any warning fails the test
         await do(sandbox.suspend())  # as the hint says
         larger = await do(client.create_sandbox(POOL, user=ada.name, mounts=[KEYS, replace(ada.app, size="128Mi")]))

@@ -1,9 +1,11 @@
 """OpenAI's Agents SDK with our adapter. The models are scripts, and no request leaves the cluster."""
 
 import asyncio
+import io
 import json
 import os
 import re
+import warnings
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +15,7 @@ from agents import RunConfig, Runner, RunState, function_tool
 from agents.sandbox import LocalSnapshotSpec, Manifest, SandboxAgent, SandboxRunConfig
 from agents.sandbox.capabilities import Shell, Skill, Skills
 from agents.sandbox.entries import Dir, File, LocalDir
-from agents.sandbox.errors import WorkspaceArchiveReadError, WorkspaceReadNotFoundError
+from agents.sandbox.errors import WorkspaceArchiveReadError, WorkspaceArchiveWriteError, WorkspaceReadNotFoundError
 from agents.sandbox.manifest import Environment
 from agents.testing import ScriptedModel, assistant_message, function_call
 from lab import CONNECTION, KEYS, OPTIONS, POOL, output
@@ -133,12 +135,12 @@ def test_the_tools_work_and_the_end_of_a_run_ends_no_process(replica, other, ada
     model = scripted(
         patch("*** Add File: src/a\n+one"),
         patch("*** Update File: src/a\n*** Move to: src/b\n@@\n-one\n+two"),
-        shell("sleep 1000", yield_time_ms=500),
+        shell("echo so far; sleep 1000", yield_time_ms=2000),
         shell("echo $PWD $API_KEY $MODE * $(cat b)", workdir="src"),
     )
     manifest = Manifest(environment=Environment(value={"MODE": "test"}))
     *_, timed_out, last = outputs(replica(partial(run, SandboxAgent(name="coder", model=model), manifest=manifest)))
-    assert "timed out" in timed_out
+    assert "timed out" in timed_out and "so far" in timed_out
     assert last == f"/home/app/src {ada.key} test b two"
     assert other.instance_id() == instance
     output(other, f"kill {server}")
@@ -184,3 +186,29 @@ def test_the_pages_example_runs(replica, other, ada):
     assert asyncio.run(names["turn"]("Greet me")) == "done"
     assert other.checkpoints()[-1].note == "after a turn"
     assert output(other, "cat greeting") == "hello"
+
+
+def test_a_path_in_the_home_directory_is_not_written_into_the_workspace(replica, other):
+    async def write(client):
+        async with await client.create() as session:
+            with pytest.raises(WorkspaceArchiveWriteError):
+                await session.write(Path("~/.npmrc"), io.BytesIO(b"token"))
+            with pytest.raises(WorkspaceArchiveWriteError):
+                await session.mkdir("$HOME/.config", parents=True)
+
+    replica(write)
+    assert output(other, "ls -A") == ""
+
+
+def test_an_entry_whose_copy_has_failed_is_copied_again(replica, other, tmp_path):
+    (tmp_path / "repo").mkdir()
+    for name in "abcd":
+        (tmp_path / "repo" / name).write_bytes(bytes(6 << 20))
+    output(other, "head -c 40000000 /dev/zero >large")
+    manifest = Manifest(entries={"repo": LocalDir(src=Path("repo"))})
+    with warnings.catch_warnings(), pytest.raises(Exception, match="NoSpace|full|repo"):
+        warnings.simplefilter("ignore")
+        replica(partial(run, SandboxAgent(name="coder", model=scripted()), manifest=manifest))
+    output(other, "rm large")
+    agent = SandboxAgent(name="coder", model=scripted(shell("echo repo/*")))
+    assert outputs(replica(partial(run, agent, manifest=manifest))) == ["repo/a repo/b repo/c repo/d"]

@@ -1,13 +1,14 @@
 """Records on a conversation's Workspace which Secrets a wake may mount. ADR 79 has the design."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Sequence
 
-from .._api import WORKSPACES, Api
-from .._bindings import Entries
-from .._errors import ApiError, mount_error
-from .._types import Json
-from .._writes import Races
-from ._request import digest
+from ._api import WORKSPACES, Api
+from ._bindings import Binding, Entries
+from ._errors import ApiError, mount_error
+from ._object_names import ObjectName, digest
+from ._scope import Scope
+from ._types import Json
+from ._writes import Races
 
 # The digests of those mounts, separated by commas. Without this annotation, nothing has been withdrawn.
 SECRETS_ANNOTATION = "mounts.datalayer.io/secret-digests"
@@ -66,3 +67,13 @@ class Keys:
             if error.reason not in ("NotFound", "Forbidden"):  # the sandbox of a deleted workspace never wakes
                 raise
             self._is_others = error.reason == "Forbidden"
+
+
+async def withdraw_unmounted(api: Api, scope: Scope, bindings: Sequence[Binding], targets: Collection[str]) -> None:
+    """Precedes an unmount by any client. It makes no request unless a conversation's sandbox loses a Secret."""
+    entries = {target: entry for binding in bindings for target, entry in binding.entries.items()}
+    removed = {target: entry for target, entry in entries.items() if target in targets}
+    for binding in bindings:
+        for name in binding.workspaces(entries).values():
+            if scope.names.to_claim(ObjectName(name)) == binding.object["spec"]["pods"].get("sandboxClaim"):
+                await Keys(scope.namespace).withdraw(api, name, removed, among=entries)
