@@ -59,6 +59,8 @@ func readSizeLimit(dir string) uint64 {
 	return limit
 }
 
+const maxDevices = 1 << 20 // the number of minor numbers
+
 // claim returns ErrAttached unless loopN may be attached to backing. It locks byte N of the open file description, which
 // the device keeps until it is detached. So the locks on a file name its devices, and all others must be fenced.
 func claim(backing *os.File, n int) error {
@@ -74,7 +76,16 @@ func claim(backing *os.File, n int) error {
 	if err != nil {
 		return &fs.PathError{Op: "lock", Path: backing.Name(), Err: err}
 	}
-	const maxDevices = 1 << 20 // the number of minor numbers
+	return checkFenced(backing, 0, maxDevices)
+}
+
+// CheckAttachable returns ErrAttached if Attach would, without attaching the file.
+func CheckAttachable(path string) error {
+	backing, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer backing.Close()
 	return checkFenced(backing, 0, maxDevices)
 }
 

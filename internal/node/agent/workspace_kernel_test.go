@@ -304,6 +304,24 @@ func TestAReaderOfAnEvictedImageGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	mustRead(p, "w/file", "content")
 }
 
+// A process of the previous Pod can keep the image mounted in the same way, until that Pod has exited.
+func TestAWorkspaceIsRestoredIfItsKeptImageIsStillInUse(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "content")
+	paths, err := filepath.Glob(n.Overlay.Root + "/copies/*/disk/upper/file")
+	must(t, err)
+	reader, err := os.Open(paths[0])
+	must(t, err)
+	defer reader.Close()
+	suspend(p)
+
+	mustMount(p, m)
+	mustRead(p, "w/file", "content")
+}
+
 func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)

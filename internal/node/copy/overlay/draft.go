@@ -44,7 +44,7 @@ func (c *Copy) Prepare(ctx context.Context, r Request, rec Record, version strin
 		return nil, err
 	}
 	draft := &Draft{copy: c, lower: lower}
-	draft.hasContent = c.copies.images.take(c.directory, rec, version)
+	draft.hasContent = !c.copies.images.isInUse(ctx, rec) && c.copies.images.take(c.directory, rec, version)
 	if draft.hasContent {
 		err = c.writeRecord(lower.Record)
 	} else {

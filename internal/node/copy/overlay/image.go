@@ -24,15 +24,22 @@ const (
 	ext4ResizeFS = 0x40086610
 )
 
-// mountImage returns a detached mount of the image.
-func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detached, error) {
-	var device *os.File
-	// A loop device is detached a moment after its unmount.
-	err := mnt.RetryWhileBusy(ctx, func() (err error) {
-		device, err = loop.Attach(image)
+// retryWhileAttached repeats an attempt that returns loop.ErrAttached. A loop device is detached a moment after its unmount.
+func retryWhileAttached(ctx context.Context, attempt func() error) error {
+	return mnt.RetryWhileBusy(ctx, func() error {
+		err := attempt()
 		if errors.Is(err, loop.ErrAttached) {
 			return fmt.Errorf("%w: %w", err, mnt.ErrBusy)
 		}
+		return err
+	})
+}
+
+// mountImage returns a detached mount of the image.
+func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detached, error) {
+	var device *os.File
+	err := retryWhileAttached(ctx, func() (err error) {
+		device, err = loop.Attach(image)
 		return err
 	})
 	if errors.Is(err, loop.ErrAttached) {

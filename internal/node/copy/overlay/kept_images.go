@@ -2,12 +2,14 @@ package overlay
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/loop"
 )
 
 // maxKeptImages limits the kept images, also of tiny workspaces on a large disk.
@@ -108,6 +110,15 @@ func (image KeptImage) isOfWorkspace(rec Record) bool {
 // Fits reports whether a new copy with the record rec can use the image, if that has the right version.
 func (image KeptImage) Fits(rec Record) bool {
 	return image.isOfWorkspace(rec) && image.Owner == rec.Owner && image.Size == rec.Size
+}
+
+// isInUse reports whether the kept image of rec's workspace is still mounted, as by a Pod that has not exited yet. A
+// restore does not have to wait for that.
+func (k *keptImages) isInUse(ctx context.Context, rec Record) bool {
+	return slices.ContainsFunc(k.list(), func(image KeptImage) bool {
+		check := func() error { return loop.CheckAttachable(filepath.Join(k.dir, image.ID, imageFile)) }
+		return image.isOfWorkspace(rec) && errors.Is(retryWhileAttached(ctx, check), loop.ErrAttached)
+	})
 }
 
 // take moves the kept image of rec's workspace to a new copy, and reports whether it did. It deletes one of another
