@@ -49,7 +49,10 @@ class Cluster:
         )
 
     def http(self, method: str, path: str, body: Json | None = None) -> urllib3.BaseHTTPResponse:
-        return self._pool.request(method, self._url + path, json=body)
+        headers = dict(self._pool.headers)
+        if method == "PATCH":
+            headers["Content-Type"] = "application/merge-patch+json"
+        return self._pool.request(method, self._url + path, json=body, headers=headers)
 
     def call(self, method: str, path: str, body: Json | None = None) -> Json:
         response = self.http(method, path, body)

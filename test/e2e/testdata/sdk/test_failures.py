@@ -135,6 +135,7 @@ def test_a_failing_call_does_not_release_what_another_has_continued(sandboxes, a
     with pytest.raises(KeyboardInterrupt):
         SandboxClient(**OPTIONS, progress=continue_and_interrupt).create_sandbox(POOL, **ada.call)
     assert sandboxes.list_all_sandboxes() == [continued[0].claim_name]
+    continued[0].terminate()
 
 
 def test_an_old_sandbox_does_not_reach_a_later_claim_of_its_name(sandboxes, ada):
