@@ -469,17 +469,18 @@ spec:
                     type: string
                   dryRunRequest:
                     description: |-
-                      dryRunRequest, if it equals request, saves this workspace and checks the promotion, but replaces no file. Unless
-                      the promotion is refused, it ends with the reason DryRun. It has no effect without fork.
+                      dryRunRequest makes the promotion a dry run if it equals request. That saves this workspace and checks the
+                      promotion, but replaces no file. Unless the promotion is refused, it ends with the reason DryRun.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   forceRequest:
                     description: |-
-                      forceRequest, if it equals request, promotes the fork even if this workspace has changed since the fork started,
-                      or since the fork's last promotion. Otherwise such a promotion ends with the reason ParentChanged, unless this
-                      workspace is a root filesystem. It is a number, so that a later merge patch does not inherit it.
+                      forceRequest forces the promotion if it equals request. The fork is then promoted even if this workspace has
+                      changed since the fork started, or since the fork's last promotion. Otherwise such a promotion ends with the
+                      reason ParentChanged, unless this workspace is a root filesystem. It is a number, so that a later merge patch does
+                      not inherit it.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
