@@ -24,7 +24,7 @@ const (
 	minFreeBytes  = 2 << 20
 	minFreeInodes = 64
 	// These are bytes and files per second. A filesystem is sampled again before such a writer could have filled it.
-	fastestCreate = 200_000
+	fastestCreate     = 200_000
 	fastestWrite      = 1 << 30
 	minSampleInterval = 5 * time.Millisecond
 	maxSampleInterval = 250 * time.Millisecond

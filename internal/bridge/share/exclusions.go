@@ -138,7 +138,7 @@ func (f *Folder) findMistake(readings []string, paths pathResolver) string {
 			advice = m.advice
 		}
 	}
-	if paths.isBesideFolder(readings[0]) {
+	if advice == "" && paths.isBesideFolder(readings[0]) {
 		advice = "is outside the folder"
 	}
 	words := strings.Fields(plain)
