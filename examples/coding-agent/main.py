@@ -56,5 +56,5 @@ with SandboxClient(policy="coding-agent", namespace="datalayer-runtimes") as san
     if warning := winner.patch("fix.patch").warning:
         print("warning:", warning, file=sys.stderr)
     print("exported fix.patch:", *(repr(change.path) for change in winner.diff()))
-    sandbox.promote(winner)  # raises ParentChangedError if Ada's workspace has changed since the fork
+    sandbox.promote(winner)
     print("in ada's workspace, with the winner promoted:", summary(sandbox.commands.run(TEST, timeout=600)))
