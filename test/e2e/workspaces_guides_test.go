@@ -180,7 +180,10 @@ func addAttributes(t *testing.T, dir string) {
 
 // onlyItsUserReads runs the Python example of the page on exports, and the same calls for another user.
 func onlyItsUserReads(t *testing.T, s service, claim string) {
-	out := s.python(t, `mounts.snapshot_workspace("ada", name="best", user="ada")
+	out := s.python(t, `with pytest.warns(UserWarning, match='FilesOmitted.*"device"'):
+    mounts.snapshot_workspace("ada", name="best", user="ada")
+import warnings
+warnings.filterwarnings("ignore", "FilesOmitted")
 `+codeBlocks(t, exportPage, "python")[0]+fmt.Sprintf(`
 sys.stdout.flush()
 print(tarfile.open("changes.tar").extractfile("old").read())
