@@ -28,7 +28,7 @@ func wantInvalid(t *testing.T, err error, wantErr string) {
 func defaultPolicy(t *testing.T, j *judge) {
 	var p v1alpha1.MountPolicy
 	read := func(ctx context.Context) error {
-		text, err := j.withOwnRights(t, user{name: "anyone"}).CoreV1().RESTClient().Get().AbsPath(mountsAPI, "mountpolicies", "default").DoRaw(ctx)
+		text, err := j.withOwnRights(t, user{name: "any-account", groups: []string{"system:serviceaccounts"}}).CoreV1().RESTClient().Get().AbsPath(mountsAPI, "mountpolicies", "default").DoRaw(ctx)
 		if err != nil {
 			return err
 		}

@@ -33,7 +33,7 @@ func rebootedNode(c cluster) {
 	kubeletReports("containerd://first", corev1.ConditionTrue)
 	c.waitForCondition(o, "Mounted", "")
 	kubeletReports("containerd://first", corev1.ConditionFalse) // as the node lifecycle controller does
-	c.waitForCondition(o, "InProgress", "")
+	c.waitForCondition(o, "PodNotReady", "")
 	kubeletReports("containerd://second", corev1.ConditionTrue)
 	agentReports("containerd://second")
 	c.waitForCondition(o, "Mounted", "")

@@ -25,7 +25,7 @@ func Problem(st corev1.PodStatus) string {
 	if st.Phase == corev1.PodSucceeded { // if evicted containers exit with status 0, only an Event records the eviction
 		return "the Pod has ended (Succeeded); `kubectl describe pod` shows whether kubelet has evicted it"
 	}
-	if isNodeNotReady(st) {
+	if NodeLost(st) {
 		return "the Pod's node is not ready; wait for that node, or take the Pod's workspaces over if it is lost"
 	}
 	for _, c := range st.Conditions {
@@ -40,17 +40,6 @@ func Problem(st corev1.PodStatus) string {
 		}
 	}
 	return ""
-}
-
-// isNodeNotReady recognizes the mark of Kubernetes' node controller, which changes only the condition Ready. kubelet
-// would also change ContainersReady, or name a readiness gate.
-func isNodeNotReady(st corev1.PodStatus) bool {
-	areContainersReady := slices.ContainsFunc(st.Conditions, func(c corev1.PodCondition) bool {
-		return c.Type == corev1.ContainersReady && c.Status == corev1.ConditionTrue
-	})
-	return areContainersReady && slices.ContainsFunc(st.Conditions, func(c corev1.PodCondition) bool {
-		return c.Type == corev1.PodReady && c.Status == corev1.ConditionFalse && c.Reason != "ReadinessGatesNotReady"
-	})
 }
 
 func containerProblem(c corev1.ContainerStatus) string {
