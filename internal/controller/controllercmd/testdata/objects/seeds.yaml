@@ -30,6 +30,7 @@ status:
   mounts: [{target: scratch, state: Mounted, reason: Mounted, message: a, copyID: a, size: 1Gi, changesLost: {cause: takeover, savedAt: "2026-01-01T00:00:00Z"}}]
   unmountedCopies: [{id: a, target: a, base: a, size: 1Gi}]
   pods: [{name: POD, ready: true, reason: Mounted, message: a, targets: [scratch]}]
+  claim: {name: a, uid: aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa}
   totalPods: 1
   readyPods: 1
   summary: 1/1
@@ -131,7 +132,7 @@ spec:
   history: {budget: 1Gi, keepLast: 1, keepHourly: 1, keepDaily: 1}
   saveNote: a
   pins: [{checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}]
-  rewind: {request: 2, fork: a, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
+  rewind: {request: 2, fork: a, forceRequest: 1, dryRunRequest: 1, checkpoint: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
   dropHistory: {request: 2, before: 1, digest: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
 status:
   conditions:
@@ -177,7 +178,7 @@ status:
     rewoundTo: 1
     promotedFrom: a
   saveRequestCheckpoint: *checkpoint
-  rewind: {request: 1, reason: Completed, message: a, checkpoint: *checkpoint, previous: *checkpoint}
+  rewind: {request: 1, reason: Completed, message: a, changed: 1, ignored: 1, checkpoint: *checkpoint, previous: *checkpoint}
   dropHistory: {request: 1, reason: Completed, message: a}
 ---
 kind: Workspace
