@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // relayTimeout limits a relay command.
@@ -24,7 +25,8 @@ const relayTimeout = time.Minute
 
 // newRelayClient returns a client for the relay at address, with the token from the environment.
 func newRelayClient(address, caFile string) (admin.Client, error) {
-	c := admin.Client{URL: address, Token: strings.TrimSpace(os.Getenv(relayTokenVariable))}
+	address = usertext.Value(address)
+	c := admin.Client{URL: address, Token: usertext.Value(os.Getenv(relayTokenVariable))}
 	switch {
 	case address == "":
 		return c, cmdline.Usage(errors.New("no relay is configured"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` explains how to run one")

@@ -3,14 +3,11 @@ package cli
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"regexp"
-
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 var lineEnd = regexp.MustCompile(`\r\n?|\n`)
@@ -25,13 +22,9 @@ func (s *shareOptions) exclude(folder *share.Folder) error {
 	}
 	var exclusions []share.Exclusion
 	for _, file := range s.files {
-		saved, err := os.ReadFile(file)
+		text, err := usertext.ReadFile(file)
 		if err != nil {
 			return fmt.Errorf("--exclude-from: %w", err)
-		}
-		text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), saved) // PowerShell saves UTF-16
-		if err != nil {
-			return fmt.Errorf("--exclude-from: decoding %s: %w", file, err)
 		}
 		if len(bytes.TrimSpace(text)) == 0 { // as a failed command leaves it
 			return cmdline.Usage(fmt.Errorf("--exclude-from: %s is empty", file), "to hide nothing, omit the flag or put a # comment into the file")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 func newExec(o *options) *cobra.Command {
@@ -130,7 +131,17 @@ func readSecret(dir string) (map[string]string, error) {
 	}
 }
 
-// readFiles returns the contents of a directory's files by name.
+// variableValue removes what an editor adds to a file with one line, such as a final newline, with which no HTTP client
+// sends an API key. Any other content stays as it is.
+func variableValue(content []byte) string {
+	line, rest, _ := strings.Cut(string(usertext.Decode(content)), "\n")
+	if rest != "" {
+		return string(content)
+	}
+	return line
+}
+
+// readFiles returns a directory's files by name, as the values of variables.
 func readFiles(dir string) (map[string]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -142,7 +153,7 @@ func readFiles(dir string) (map[string]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		files[entry.Name()] = string(content)
+		files[entry.Name()] = variableValue(content)
 	}
 	return files, nil
 }

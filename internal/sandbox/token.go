@@ -10,10 +10,10 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 const (
@@ -55,7 +55,7 @@ func newPodToken(keyFile, podUID string) (podToken, error) {
 }
 
 func readPublicKey(file string) (*rsa.PublicKey, error) {
-	text, err := os.ReadFile(file)
+	text, err := usertext.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}

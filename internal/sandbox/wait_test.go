@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/savedtext"
 )
 
 // process is the program, running on the node with a volume.
@@ -139,10 +140,10 @@ func TestExecStartsInTheMountedHomeWithTheKeysInItsEnvironment(t *testing.T) {
 	s, secrets := start(t, t.TempDir()), &agenttest.Secrets{}
 	s.N.Secrets, s.N.Policy.Credentials, s.N.Policy.EnabledKinds[grant.KindSecret] = &secret.Reader{Source: secrets}, true, true
 	s.N.Restart()
-	secrets.Put(s.Pod, "ada-keys", map[string][]byte{"API_KEY": []byte("two\nlines"), "EMPTY": nil})
+	secrets.Put(s.Pod, "ada-keys", map[string][]byte{"API_KEY": []byte("two\nlines"), "EMPTY": nil, "SAVED": savedtext.PowerShell("key")})
 	volume := s.VolumePath()
 	env := []string{"HOME=" + volume + "/ada", "API_KEY=placeholder"}
-	app := startProcess(t, volume, env, "exec", "--env-from=keys", "ada", "--", "sh", "-c", `echo "$$ $(pwd) $API_KEY [${EMPTY-unset}]"; exit 7`)
+	app := startProcess(t, volume, env, "exec", "--env-from=keys", "ada", "--", "sh", "-c", `echo "$$ $(pwd) $API_KEY [${EMPTY-unset}] [$SAVED]"; exit 7`)
 	app.logs("waiting: the agent has not prepared " + volume)
 	home := grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "ada"}
 	s.Grant(home)
@@ -150,7 +151,7 @@ func TestExecStartsInTheMountedHomeWithTheKeysInItsEnvironment(t *testing.T) {
 	app.logs("waiting: not mounted: keys (mounted: ada)")
 	s.Grant(home, grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "keys"})
 	s.Reconcile()
-	app.exits(7, strconv.Itoa(app.Process.Pid)+" "+volume+"/ada two\nlines []")
+	app.exits(7, strconv.Itoa(app.Process.Pid)+" "+volume+"/ada two\nlines [] [key]")
 
 	startProcess(t, volume, env, "exec", "--chdir=/tmp", "ada", "--", "pwd").exits(0, "/tmp\n")
 	startProcess(t, volume, env, "exec", "--env-from=ada", "--", "true").exits(1, "no Secret is mounted there")

@@ -5,7 +5,8 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net/http"
-	"os"
+
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // NewHTTPClient returns a client that trusts the PEM certificates in caFile in addition to the
@@ -14,7 +15,7 @@ func NewHTTPClient(caFile string) (*http.Client, error) {
 	if caFile == "" {
 		return nil, nil //nolint:nilnil // nil selects the default client
 	}
-	pem, err := os.ReadFile(caFile)
+	pem, err := usertext.ReadFile(caFile)
 	if err != nil {
 		return nil, fmt.Errorf("read --relay-ca-file: %w", err)
 	}

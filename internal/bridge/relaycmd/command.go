@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/connlimit"
 	"github.com/datalayer/node-mounts/internal/telemetry"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // maxPending is how many connections to each server may be open without having authenticated.
@@ -89,7 +90,8 @@ process only if both it and --state are set.`,
 
 // complete reads the secrets from the environment and validates the settings.
 func (s *settings) complete(env func(string) (string, bool)) error {
-	s.AdminToken, _ = env(adminVariable)
+	adminToken, _ := env(adminVariable)
+	s.AdminToken = usertext.Value(adminToken) // as its clients do
 	key, _ := env(keyVariable)
 	switch {
 	case len(s.AdminToken) < minSecretLen:

@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // Bucket is a store in a bucket.
@@ -53,7 +54,7 @@ func (open BucketOpener) locate(ctx context.Context, argument string) (location,
 	if !isURL(argument) {
 		return location{dir: argument}, nil
 	}
-	url, err := storeurl.Parse(argument)
+	url, err := storeurl.Parse(usertext.Value(argument))
 	if err != nil {
 		return location{}, cmdline.Usage(err, "pass the URL as in the Helm value store.url; this command takes the credentials from its environment")
 	}

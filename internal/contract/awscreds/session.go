@@ -67,14 +67,12 @@ func (s Session) Expiry() time.Time { return s.Expiration }
 // requiredKeys returns the keys that the Secret must have.
 func requiredKeys() []string { return []string{KeyAccessKeyID, KeySecretAccessKey} }
 
-// Parse parses the data of the Secret called name. It trims white space around values, because a
-// value created from a file often ends in a newline. It accepts an expired session. The error is a
+// Parse parses the data of the Secret called name. It accepts an expired session. The error is a
 // *secret.RefusedError that names the invalid key and never includes its value.
 func Parse(data secret.Data, name string) (Session, error) {
 	values := map[string]string{}
 	for _, key := range append(requiredKeys(), KeySessionToken, KeyExpiration, KeyRegion, KeyEndpointURL, KeyAnonymous, KeySSEKMSKeyID, KeyRequesterPays) {
-		b, _ := data.Value(key)
-		value := strings.TrimSpace(string(b))
+		value := data.Text(key)
 		if problem := valueProblem(value); problem != "" {
 			return Session{}, refuse("the %q of the Secret %q %s", key, name, problem)
 		}
@@ -168,10 +166,7 @@ func (s Session) Response(until time.Time) ([]byte, error) {
 	if !s.Expiration.IsZero() && s.Expiration.Before(until) {
 		until = s.Expiration
 	}
-	value := func(key string) string {
-		b, _ := s.keys.Value(key)
-		return string(b)
-	}
+	value := s.keys.Text
 	return json.Marshal(struct {
 		AccessKeyID     string `json:"AccessKeyId"`
 		SecretAccessKey string

@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/test/savedtext"
 )
 
 func data(values map[string]string) secret.Data {
@@ -48,7 +49,7 @@ func TestParseAcceptsSecretsAsKubectlAndIssuersWriteThem(t *testing.T) {
 		}
 	}
 	s, err := awscreds.Parse(data(map[string]string{
-		"access-key-id": "A\n", "secret-access-key": "s/+=\n", "region": " eu-central-1\n", "endpoint-url": "https://s3.example.org\n", "expiration": "", "other": "\x00",
+		"access-key-id": "A\n", "secret-access-key": "s/+=\n", "region": string(savedtext.PowerShell(" eu-central-1")), "endpoint-url": "https://s3.example.org\n", "expiration": "", "other": "\x00",
 	}), "s")
 	if err != nil || !s.Expiration.IsZero() || s.Region != "eu-central-1" || s.EndpointURL != "https://s3.example.org" {
 		t.Errorf("%q %q %v %v", s.Region, s.EndpointURL, s.Expiration, err)

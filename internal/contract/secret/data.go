@@ -6,6 +6,8 @@ import (
 	"io"
 	"maps"
 	"slices"
+
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // redacted replaces a Data in all output.
@@ -43,6 +45,10 @@ func (d Data) Value(key string) ([]byte, bool) {
 	v := d.all()[key]
 	return slices.Clone(v), len(v) > 0
 }
+
+// Text returns the value for key as [usertext.Value] cleans it, or "" if there is none. A value from a file usually ends
+// in a newline. The caller must keep the result out of logs.
+func (d Data) Text(key string) string { return usertext.Value(d.all()[key]) }
 
 // Keys returns the sorted keys.
 func (d Data) Keys() []string { return slices.Sorted(maps.Keys(d.all())) }

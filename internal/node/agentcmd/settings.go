@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // settings are the configuration file and the flags, which say where this agent runs.
@@ -115,7 +116,7 @@ func readCA(group, path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil
 	}
-	pem, err := os.ReadFile(path)
+	pem, err := usertext.ReadFile(path)
 	if err != nil {
 		return nil, withHint(fmt.Errorf("read %s.caFile: %w", group, err), "the ConfigMap that %s.caConfigMap names must have the key ca.crt", group)
 	}

@@ -61,7 +61,7 @@ func serveKey(dir string, uid, gid int, c *Credential, used *atomic.Bool) (*sign
 	key, err := ssh.ParseRawPrivateKey(c.SSHKey)
 	if err != nil {
 		// The parser's error may quote the key.
-		message := "the Secret's ssh-privatekey cannot be read"
+		message := "the Secret's ssh-privatekey cannot be read: store the private key in the format of OpenSSH or PEM, not a .pub file or PuTTY's .ppk"
 		if _, encrypted := errors.AsType[*ssh.PassphraseMissingError](err); encrypted {
 			message = "the Secret's ssh-privatekey has a passphrase: store it without one"
 		}

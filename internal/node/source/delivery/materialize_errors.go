@@ -12,14 +12,9 @@ import (
 // credential converts a Secret's data into git credentials. The store checks that the keys required
 // by the URL are present.
 func credential(data secret.Data) *checkout.Credential {
-	text := func(key string) string {
-		v, _ := data.Value(key)
-		return string(v)
-	}
-	key, _ := data.Value("ssh-privatekey")
-	known, _ := data.Value("known_hosts")
 	return &checkout.Credential{
-		Token: text("token"), Username: text("username"), Password: text("password"), SSHKey: key, KnownHosts: known,
+		Token: data.Text("token"), Username: data.Text("username"), Password: data.Text("password"),
+		SSHKey: []byte(data.Text("ssh-privatekey")), KnownHosts: []byte(data.Text("known_hosts")),
 	}
 }
 

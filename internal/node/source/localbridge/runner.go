@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // Runner runs one node-mounts-bridge process for each mount. The process fetches its token each
@@ -103,8 +104,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		}
 	}
 	if r.Credentials == nil {
-		token, _ := c.Data.Value(admin.KeyMountToken)
-		spec.Env = append(spec.Env, admin.TokenVariable+"="+strings.TrimSpace(string(token)))
+		spec.Env = append(spec.Env, admin.TokenVariable+"="+c.Data.Text(admin.KeyMountToken))
 		return spec, nil
 	}
 	authToken := credentials.NewToken()
@@ -151,8 +151,7 @@ func (r *Runner) Resume(ctx context.Context, resumeData []byte, ref secret.Ref, 
 
 // relayURLFromSecret returns the validated URL of the bridge from its Secret.
 func (r *Runner) relayURLFromSecret(c delivery.Credential, bridge string) (string, error) {
-	text, _ := c.Data.Value(admin.KeyRelayURL)
-	relay, problem := r.ParseRelayURL(string(text), bridge)
+	relay, problem := r.ParseRelayURL(c.Data.Text(admin.KeyRelayURL), bridge)
 	if problem != "" {
 		return "", &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q %s", admin.KeyRelayURL, c.Ref.Name, problem)}
 	}
@@ -166,7 +165,7 @@ func (r *Runner) ParseRelayURL(text, bridge string) (relay, problem string) {
 	if r.RelayHost == "" {
 		return "", "cannot be used until an administrator names the relay in the Helm value relay.host"
 	}
-	u, err := url.Parse(strings.TrimSpace(text))
+	u, err := url.Parse(usertext.Value(text))
 	if err != nil || u.Host == "" {
 		return "", "is not a URL: write it as wss://" + r.RelayHost + "/bridges/" + bridge
 	}
@@ -189,11 +188,11 @@ func (r *Runner) ParseRelayURL(text, bridge string) (relay, problem string) {
 type token struct{ secret.Data }
 
 func parse(data secret.Data, name string) (credentials.Credential, error) {
-	text, ok := data.Value(admin.KeyMountToken)
-	if !ok {
+	text := data.Text(admin.KeyMountToken)
+	if text == "" {
 		return nil, &secret.RefusedError{Reason: fmt.Sprintf("the Secret %q has no %q: add that key", name, admin.KeyMountToken)}
 	}
-	if _, _, err := conn.SplitToken(strings.TrimSpace(string(text))); err != nil {
+	if _, _, err := conn.SplitToken(text); err != nil {
 		return nil, &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q is incomplete: expected two parts separated by #", admin.KeyMountToken, name)}
 	}
 	return token{data}, nil
@@ -204,8 +203,7 @@ func (token) Expiry() time.Time { return time.Time{} }
 
 // Response implements credentials.Credential.
 func (t token) Response(time.Time) ([]byte, error) {
-	text, _ := t.Value(admin.KeyMountToken)
-	return json.Marshal(admin.TokenResponse{Token: strings.TrimSpace(string(text))})
+	return json.Marshal(admin.TokenResponse{Token: t.Text(admin.KeyMountToken)})
 }
 
 // ExplainExit implements delivery.Runner.

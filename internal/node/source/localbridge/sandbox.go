@@ -46,8 +46,7 @@ func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.
 
 // sandboxOf returns the sandbox that the mount token in data is bound to, or "" if it is not bound.
 func sandboxOf(data secret.Data) string {
-	token, _ := data.Value(admin.KeyMountToken)
-	return conn.Sandbox(string(token))
+	return conn.Sandbox(data.Text(admin.KeyMountToken))
 }
 
 // parseBoundTo returns a parse function that also requires the token to be bound to sandbox. The

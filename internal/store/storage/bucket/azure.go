@@ -17,6 +17,8 @@ import (
 	"github.com/Azure/azure-sdk-for-go/sdk/storage/azblob/container"
 	"gocloud.dev/blob"
 	"gocloud.dev/blob/azureblob"
+
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // The keys of the Secret.
@@ -50,7 +52,7 @@ func azureClient(a access) (*container.Client, error) {
 	secret := a.secret
 	if secret == nil {
 		// Azure's default chain does not look at these two, but its command line tools do.
-		secret = map[string]string{azureKey: os.Getenv(azureKey), azureSAS: os.Getenv(azureSAS)}
+		secret = map[string]string{azureKey: usertext.Value(os.Getenv(azureKey)), azureSAS: usertext.Value(os.Getenv(azureSAS))}
 	}
 	switch {
 	case secret[azureKey] != "":

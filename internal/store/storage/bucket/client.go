@@ -10,12 +10,12 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"gocloud.dev/blob"
 
 	"github.com/datalayer/node-mounts/internal/contract/storeurl"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 const (
@@ -187,7 +187,7 @@ func secretKeys(scheme storeurl.Scheme) []string {
 func (b *Bucket) readFiles() (files, error) {
 	var f files
 	if b.options.CAFile != "" {
-		ca, err := os.ReadFile(b.options.CAFile)
+		ca, err := usertext.ReadFile(b.options.CAFile)
 		if err != nil || len(ca) == 0 {
 			return f, permanentf("the CA of the store's bucket is missing or unreadable: check the ConfigMap of store.caConfigMap and its key")
 		}
@@ -202,7 +202,7 @@ func (b *Bucket) readFiles() (files, error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return f, permanentf("%s in the Secret of store.secretName is unreadable: check the mode of its file", key)
 		}
-		f.secret[key] = strings.TrimSpace(string(value))
+		f.secret[key] = usertext.Value(value)
 	}
 	return f, nil
 }

@@ -19,14 +19,18 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/test/savedtext"
 	"github.com/datalayer/node-mounts/test/storetest"
 )
 
 func testLeastRights(s onMinIO) {
 	dir := s.TempDir()
-	storetest.WriteSecret(s, dir, s.minio.Session(s, fmt.Sprintf(`{"Version": "2012-10-17", "Statement": [
+	keys := s.minio.Session(s, fmt.Sprintf(`{"Version": "2012-10-17", "Statement": [
 		{"Effect": "Allow", "Resource": "arn:aws:s3:::%[1]s/%[2]s/*", "Action": ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]},
-		{"Effect": "Allow", "Resource": "arn:aws:s3:::%[1]s", "Action": ["s3:ListBucket"]}]}`, storetest.Bucket, s.prefix)))
+		{"Effect": "Allow", "Resource": "arn:aws:s3:::%[1]s", "Action": ["s3:ListBucket"]}]}`, storetest.Bucket, s.prefix))
+	keys[awsKeyID] = string(savedtext.Notepad(keys[awsKeyID]))
+	keys[awsSecretKey] = string(savedtext.PowerShell(keys[awsSecretKey]))
+	storetest.WriteSecret(s, dir, keys)
 	s.bucket = open(s, s.front.URL(s.prefix), Options{CredentialsDir: dir})
 	must(s, s.bucket.Probe(s.Context()))
 	s.write("file", make([]byte, largeSize))
