@@ -27,7 +27,7 @@ func ParseSize(text string) (int64, error) {
 	unit := units[suffix]
 	isWellFormed := err == nil && unit != 0
 	if !isWellFormed || n > MaxSize/unit || n*unit < MinSize {
-		return 0, errors.New("want a whole number with a unit, from 16Mi to 4Ti, such as 500Mi or 10Gi")
+		return 0, errors.New("want a whole number with the unit Mi, Gi, Ti, M, G or T, from 16Mi to 4Ti, such as 500Mi or 10Gi")
 	}
 	return (n*unit + mebibyte - 1) / mebibyte * mebibyte, nil
 }

@@ -122,7 +122,7 @@ func otherKinds() []KindInfo {
 		{
 			Kind: KindGit, Name: "git", Delivery: DeliveryMaterialize,
 			Summary:    "a repository at a pinned commit",
-			SourceForm: "https://host/path, ssh://git@host/path or git@host:path, with the full commit id as revision",
+			SourceForm: "https://host/path, ssh://user@host/path or user@host:path, with the full commit id as revision",
 			ReadOnly:   true, CopyOnWrite: true, Snapshots: true,
 			ChartValue: "kinds.git.enabled",
 			source:     gitSource,

@@ -3,6 +3,7 @@ package grant
 import (
 	"net/netip"
 	"net/url"
+	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -70,7 +71,7 @@ func bucketSource(text string) (cleaned, problem string) {
 	}
 	bucket, _, _ := strings.Cut(cleaned, "/")
 	if !consistsOf(bucket, maxSegment, isName) || bucket[0] == '-' {
-		return "", "does not start with a bucket name: leave out s3://, and use letters, digits, '.', '_' and '-'"
+		return "", "does not start with a bucket name: write BUCKET or BUCKET/PREFIX, not a URL or an ARN, with letters, digits, '.', '_' and '-' in BUCKET"
 	}
 	return cleaned, ""
 }
@@ -130,6 +131,9 @@ func nfsSource(text string) (cleaned, problem string) {
 	return host + ":/" + joined, ""
 }
 
+// sshLogin matches an SSH address up to its host. The user cannot be mistaken for an option, a path or a transport.
+var sshLogin = regexp.MustCompile(`^(ssh://)?\w[\w.-]{0,63}@`)
+
 // gitSource validates the URL of a repository. It allows only transports that cannot read the
 // node's files or run a command, and nothing that git or ssh could parse as a flag.
 func gitSource(text string) (cleaned, problem string) {
@@ -145,17 +149,18 @@ func gitSource(text string) (cleaned, problem string) {
 	if rest, ok := strings.CutPrefix(text, "https://"); ok {
 		return text, urlProblem(rest)
 	}
-	if rest, ok := strings.CutPrefix(text, "ssh://git@"); ok {
-		return text, urlProblem(rest)
+	login := sshLogin.FindString(text)
+	if strings.HasPrefix(login, "ssh://") {
+		return text, urlProblem(text[len(login):])
 	}
-	if rest, ok := strings.CutPrefix(text, "git@"); ok && !strings.Contains(text, "://") {
-		host, path, found := cutHost(rest)
+	if login != "" && !strings.Contains(text, "://") {
+		host, path, found := cutHost(text[len(login):])
 		if !found || !validHost(host) {
 			return "", problemHost
 		}
 		return text, repositoryProblem(strings.TrimPrefix(path, "/"))
 	}
-	return "", "is not an https://, ssh://git@ or git@host:path address without other credentials"
+	return "", "is not https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH, without a password"
 }
 
 // urlProblem checks host[:port]/path. git and servers decode percent escapes at different stages,
@@ -163,7 +168,7 @@ func gitSource(text string) (cleaned, problem string) {
 func urlProblem(rest string) string {
 	authority, path, _ := strings.Cut(rest, "/")
 	if strings.Contains(authority, "@") {
-		return "has credentials in its address: name a Secret instead"
+		return `has credentials in its address: remove the user name or token up to the "@", and name a Secret instead`
 	}
 	host := authority
 	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
@@ -197,6 +202,8 @@ func repositoryProblem(path string) string {
 			return "names no repository, or has an empty path segment"
 		case segment == "." || segment == "..":
 			return problemDotSegment
+		case segment == "-":
+			return `is the address of a web page, not of a repository: remove "/-" and the rest`
 		case segment[0] == '-':
 			return `has a path segment that starts with "-"`
 		}

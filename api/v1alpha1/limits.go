@@ -23,7 +23,7 @@ type Totals struct {
 	// nodeDisk is the disk space on nodes. Each writable copy, mounted or not, counts twice its size, to leave room for
 	// the temporary files of saves. The snapshot and the parent checkpoint that a copy starts from count as well.
 	//
-	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size in Mi, Gi, Ti, M, G or T without a B, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MaxLength=32
@@ -39,7 +39,7 @@ type Totals struct {
 	// stored is the space in the store. Each snapshot counts its size. Each workspace counts three times its size, plus
 	// its history budget, its base and its recovered changes. Retained data counts until it is purged.
 	//
-	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size in Mi, Gi, Ti, M, G or T without a B, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MaxLength=32

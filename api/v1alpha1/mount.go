@@ -162,7 +162,7 @@ type CopyOnWrite struct {
 	// of 4Gi and the maxSize of the first policy rule that allows the mount. A copy of a snapshot defaults to the
 	// snapshot's status.copySize. An existing copy can grow, but does not shrink.
 	//
-	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, in Mi, Gi, Ti, M, G or T without a B, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MaxLength=32
@@ -211,13 +211,13 @@ type NFSSource struct {
 
 // GitSource is a commit of a Git repository.
 //
-// +kubebuilder:validation:XValidation:rule=`!self.url.matches('^https://[^/]*@')`,message="must not have credentials: put them into a Secret, and set secretName",fieldPath=".url"
-// +kubebuilder:validation:XValidation:rule=`self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')`,message="must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH",fieldPath=".url"
-// +kubebuilder:validation:XValidation:rule=`self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]') && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')`,message="must name a host, without credentials: a DNS name, an IPv4 address, or an IPv6 address in brackets",fieldPath=".url"
+// +kubebuilder:validation:XValidation:rule=`!self.url.matches('^https://[^/]*@')`,message="must not have credentials, not even a user name: put them into a Secret, and set secretName",fieldPath=".url"
+// +kubebuilder:validation:XValidation:rule=`self.url.matches(r'^((https://|ssh://[\w.-]+@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|[\w.-]+@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')`,message="must be https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH",fieldPath=".url"
+// +kubebuilder:validation:XValidation:rule=`self.url.matches(r'^(https://|(ssh://)?\w[\w.-]{0,63}@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]') && !self.url.matches(r'^(https://|(ssh://)?[\w.-]+@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')`,message="must name a host, without credentials: a DNS name, an IPv4 address, or an IPv6 address in brackets",fieldPath=".url"
 // +kubebuilder:validation:XValidation:rule=`!self.url.matches(r'[^!-~]|[?#\\]') && !self.url.matches(r'(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])')`,message="must be ASCII without white space, a query, a fragment, a backslash, an invalid escape, or a segment that is . or .. or starts with -",fieldPath=".url"
 // +kubebuilder:validation:XValidation:rule=`self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$") && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_. -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')`,message="looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those",fieldPath=".url"
 type GitSource struct {
-	// url is https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH.
+	// url is https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=2048

@@ -188,7 +188,7 @@ type Rule struct {
 type CopyOnWriteRule struct {
 	// maxSize is the largest size of a copy, from 16Mi to 4Ti, or "0" to forbid copies. Defaults to 4Gi.
 	//
-	// +kubebuilder:validation:XValidation:rule=`self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be 0, or from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:XValidation:rule=`self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be 0, or from 16Mi to 4Ti, in Mi, Gi, Ti, M, G or T without a B, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MaxLength=32
@@ -197,7 +197,7 @@ type CopyOnWriteRule struct {
 	// maxHistoryBudget is the largest history.budget of a workspace. Defaults to four times maxSize. A workspace that
 	// sets no budget is also limited to this value.
 	//
-	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))`,message="must be from 1Mi to 64Ti, in Mi, Gi, Ti, M, G or T without a B, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MaxLength=32

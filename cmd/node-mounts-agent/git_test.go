@@ -20,9 +20,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/savedtext"
 )
 
-// Runs the real binary, which also acts as git's confined launcher and credential helper.
+// Runs the real binary, which also acts as git's confined launcher and credential helper. The token has the
+// final newline that `kubectl create secret --from-file` stores.
 func TestTheAgentFetchesAPrivateRepository(t *testing.T) {
 	const canary = "canary-90ab12"
 	root := t.TempDir()
@@ -31,13 +33,13 @@ func TestTheAgentFetchesAPrivateRepository(t *testing.T) {
 	commit := repo.CommitFiles("main", map[string]string{"README.md": "read me\n"})
 	server.Start(t, root)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
-	put(t, ca, string(server.CA()))
+	put(t, ca, string(savedtext.Notepad(string(server.CA()))))
 	fetches(t, grant.Mount{
 		Kind: grant.KindGit, Source: server.URL(repo.Name), Revision: commit, Target: "code", Mode: grant.ReadWrite, AllowExec: true, Secret: "login",
-	}, map[string][]byte{"token": []byte(canary)}, []string{canary}, agenttest.Git(server.Address(), ca))
+	}, map[string][]byte{"token": []byte(canary + "\n")}, []string{canary}, agenttest.Git(server.Address(), ca))
 }
 
-// The agent signs for ssh, and the Secret names the host key to trust.
+// The agent signs for ssh, and the Secret names the host key to trust. Both were saved on Windows.
 func TestTheAgentFetchesARepositoryOverSSH(t *testing.T) {
 	const canary = "canary-34cd56"
 	// The server's user walks there.
@@ -52,11 +54,12 @@ func TestTheAgentFetchesARepositoryOverSSH(t *testing.T) {
 	repo := gitserver.NewRepository(t, root, "team/private.git")
 	commit := repo.CommitFiles("main", map[string]string{"README.md": "read me\n"})
 	server := gitserver.StartSSH(t, root)
+	url := strings.Replace(server.URL(repo), "git@", "gitea@", 1)
 	key := string(server.Key())
 	lines := strings.Split(strings.TrimSpace(key), "\n")
 	fetches(t, grant.Mount{
-		Kind: grant.KindGit, Source: server.URL(repo), Revision: commit, Target: "code", Mode: grant.ReadWrite, AllowExec: true, Secret: "login",
-	}, map[string][]byte{"ssh-privatekey": []byte(key), "known_hosts": server.KnownHosts(), "password": []byte(canary)},
+		Kind: grant.KindGit, Source: url, Revision: commit, Target: "code", Mode: grant.ReadWrite, AllowExec: true, Secret: "login",
+	}, map[string][]byte{"ssh-privatekey": savedtext.PowerShell(key), "known_hosts": savedtext.Notepad(string(server.KnownHosts())), "password": []byte(canary)},
 		append(lines[3:len(lines)-1], canary), agenttest.Git(server.Address(), ""))
 }
 

@@ -19,7 +19,7 @@ import (
 // SSHDEnvVar is the environment variable that overrides the path of sshd.
 const SSHDEnvVar = "NODE_MOUNTS_SSHD"
 
-// SSH is an sshd that serves repositories to the user "git".
+// SSH is an sshd that serves repositories to the users "git" and "gitea".
 type SSH struct {
 	address netip.AddrPort
 	host    []byte // the public key of the host
@@ -73,14 +73,15 @@ func startSSH(t testing.TB, root, protocol string) *SSH {
 	write(t, dir+"/passwd", 0o644, strings.Join([]string{
 		"root:x:0:0:root:/root:/bin/sh",
 		fmt.Sprintf("git:x:64999:64999:git:%s:%s/shell", root, dir),
+		fmt.Sprintf("gitea:x:64999:64999:gitea:%s:%s/shell", root, dir),
 		"sshd:x:64998:64998:sshd:/run/sshd:/usr/sbin/nologin", "",
 	}, "\n"))
-	write(t, dir+"/shadow", 0o600, "root:*:1::::::\ngit:*:1::::::\nsshd:*:1::::::\n")
+	write(t, dir+"/shadow", 0o600, "root:*:1::::::\ngit:*:1::::::\ngitea:*:1::::::\nsshd:*:1::::::\n")
 	write(t, dir+"/authorized", 0o644, string(read(t, dir+"/key.pub")))
 	write(t, dir+"/sshd_config", 0o600, strings.Join([]string{
 		"ListenAddress " + s.address.String(), "HostKey " + dir + "/host", "AuthorizedKeysFile " + dir + "/authorized",
 		"StrictModes no", "UsePAM no", "PasswordAuthentication no", "KbdInteractiveAuthentication no",
-		"AllowUsers git", protocol, "PidFile none", "LogLevel VERBOSE", "",
+		"AllowUsers git gitea", protocol, "PidFile none", "LogLevel VERBOSE", "",
 	}, "\n"))
 	s.start(t, dir, program)
 	return s

@@ -327,7 +327,8 @@ spec:
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
-                          - message: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi
+                          - message: must be from 16Mi to 4Ti, in Mi, Gi, Ti, M, G
+                              or T without a B, such as 500Mi or 1.5Gi
                             rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
                               && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
                       type: object
@@ -381,8 +382,8 @@ spec:
                             rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                               && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
                         url:
-                          description: url is https://HOST/PATH, ssh://git@HOST/PATH
-                            or git@HOST:PATH.
+                          description: url is https://HOST/PATH, ssh://USER@HOST/PATH
+                            or USER@HOST:PATH.
                           maxLength: 2048
                           minLength: 1
                           type: string
@@ -392,18 +393,18 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - fieldPath: .url
-                        message: 'must not have credentials: put them into a Secret,
-                          and set secretName'
+                        message: 'must not have credentials, not even a user name:
+                          put them into a Secret, and set secretName'
                         rule: '!self.url.matches(''^https://[^/]*@'')'
                       - fieldPath: .url
-                        message: must be https://HOST/PATH, ssh://git@HOST/PATH or
-                          git@HOST:PATH
-                        rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                        message: must be https://HOST/PATH, ssh://USER@HOST/PATH or
+                          USER@HOST:PATH
+                        rule: self.url.matches(r'^((https://|ssh://[\w.-]+@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|[\w.-]+@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
                       - fieldPath: .url
                         message: 'must name a host, without credentials: a DNS name,
                           an IPv4 address, or an IPv6 address in brackets'
-                        rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
-                          && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                        rule: self.url.matches(r'^(https://|(ssh://)?\w[\w.-]{0,63}@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                          && !self.url.matches(r'^(https://|(ssh://)?[\w.-]+@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
                       - fieldPath: .url
                         message: must be ASCII without white space, a query, a fragment,
                           a backslash, an invalid escape, or a segment that is . or
@@ -786,8 +787,8 @@ spec:
                                     rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                                       && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
                                 url:
-                                  description: url is https://HOST/PATH, ssh://git@HOST/PATH
-                                    or git@HOST:PATH.
+                                  description: url is https://HOST/PATH, ssh://USER@HOST/PATH
+                                    or USER@HOST:PATH.
                                   maxLength: 2048
                                   minLength: 1
                                   type: string
@@ -797,19 +798,19 @@ spec:
                               type: object
                               x-kubernetes-validations:
                               - fieldPath: .url
-                                message: 'must not have credentials: put them into
-                                  a Secret, and set secretName'
+                                message: 'must not have credentials, not even a user
+                                  name: put them into a Secret, and set secretName'
                                 rule: '!self.url.matches(''^https://[^/]*@'')'
                               - fieldPath: .url
-                                message: must be https://HOST/PATH, ssh://git@HOST/PATH
-                                  or git@HOST:PATH
-                                rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                                message: must be https://HOST/PATH, ssh://USER@HOST/PATH
+                                  or USER@HOST:PATH
+                                rule: self.url.matches(r'^((https://|ssh://[\w.-]+@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|[\w.-]+@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
                               - fieldPath: .url
                                 message: 'must name a host, without credentials: a
                                   DNS name, an IPv4 address, or an IPv6 address in
                                   brackets'
-                                rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
-                                  && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                                rule: self.url.matches(r'^(https://|(ssh://)?\w[\w.-]{0,63}@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                                  && !self.url.matches(r'^(https://|(ssh://)?[\w.-]+@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
                               - fieldPath: .url
                                 message: must be ASCII without white space, a query,
                                   a fragment, a backslash, an invalid escape, or a
@@ -837,8 +838,9 @@ spec:
                                   maxLength: 32
                                   type: string
                                   x-kubernetes-validations:
-                                  - message: must be from 1Mi to 64Ti, such as 500Mi
-                                      or 1.5Gi
+                                  - message: must be from 1Mi to 64Ti, in Mi, Gi,
+                                      Ti, M, G or T without a B, such as 500Mi or
+                                      1.5Gi
                                     rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
                                       && !quantity(self).isLessThan(quantity('1Mi'))
                                       && !quantity(self).isGreaterThan(quantity('64Ti'))
@@ -915,8 +917,8 @@ spec:
                               maxLength: 32
                               type: string
                               x-kubernetes-validations:
-                              - message: must be from 16Mi to 4Ti, such as 500Mi or
-                                  1.5Gi
+                              - message: must be from 16Mi to 4Ti, in Mi, Gi, Ti,
+                                  M, G or T without a B, such as 500Mi or 1.5Gi
                                 rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
                                   && !quantity(self).isLessThan(quantity('16Mi'))
                                   && !quantity(self).isGreaterThan(quantity('4Ti'))

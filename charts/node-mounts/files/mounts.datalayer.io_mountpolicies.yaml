@@ -175,7 +175,8 @@ spec:
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
-                          - message: must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi
+                          - message: must be from 1Mi to 64Ti, in Mi, Gi, Ti, M, G
+                              or T without a B, such as 500Mi or 1.5Gi
                             rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
                               && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('64Ti'))
                         maxSize:
@@ -184,8 +185,8 @@ spec:
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
-                          - message: must be 0, or from 16Mi to 4Ti, such as 500Mi
-                              or 1.5Gi
+                          - message: must be 0, or from 16Mi to 4Ti, in Mi, Gi, Ti,
+                              M, G or T without a B, such as 500Mi or 1.5Gi
                             rule: self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
                               && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
                         snapshotNames:
@@ -455,7 +456,8 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: must be a size, such as 0, 500Mi or 1.5Ti
+                    - message: must be a size in Mi, Gi, Ti, M, G or T without a B,
+                        such as 0, 500Mi or 1.5Ti
                       rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$')
                         && quantity(self).isLessThan(quantity('1Ei'))
                   objects:
@@ -472,7 +474,8 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: must be a size, such as 0, 500Mi or 1.5Ti
+                    - message: must be a size in Mi, Gi, Ti, M, G or T without a B,
+                        such as 0, 500Mi or 1.5Ti
                       rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$')
                         && quantity(self).isLessThan(quantity('1Ei'))
                 type: object

@@ -294,8 +294,8 @@ spec:
                       rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                         && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
                   url:
-                    description: url is https://HOST/PATH, ssh://git@HOST/PATH or
-                      git@HOST:PATH.
+                    description: url is https://HOST/PATH, ssh://USER@HOST/PATH or
+                      USER@HOST:PATH.
                     maxLength: 2048
                     minLength: 1
                     type: string
@@ -309,17 +309,17 @@ spec:
                     : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch)
                     ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))'
                 - fieldPath: .url
-                  message: 'must not have credentials: put them into a Secret, and
-                    set secretName'
+                  message: 'must not have credentials, not even a user name: put them
+                    into a Secret, and set secretName'
                   rule: '!self.url.matches(''^https://[^/]*@'')'
                 - fieldPath: .url
-                  message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
-                  rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                  message: must be https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH
+                  rule: self.url.matches(r'^((https://|ssh://[\w.-]+@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|[\w.-]+@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
                 - fieldPath: .url
                   message: 'must name a host, without credentials: a DNS name, an
                     IPv4 address, or an IPv6 address in brackets'
-                  rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
-                    && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                  rule: self.url.matches(r'^(https://|(ssh://)?\w[\w.-]{0,63}@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                    && !self.url.matches(r'^(https://|(ssh://)?[\w.-]+@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
                 - fieldPath: .url
                   message: must be ASCII without white space, a query, a fragment,
                     a backslash, an invalid escape, or a segment that is . or .. or
@@ -344,7 +344,8 @@ spec:
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: must be from 1Mi to 64Ti, such as 500Mi or 1.5Gi
+                    - message: must be from 1Mi to 64Ti, in Mi, Gi, Ti, M, G or T
+                        without a B, such as 500Mi or 1.5Gi
                       rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('1Mi'))
                         && !quantity(self).isGreaterThan(quantity('64Ti'))
                   keepDaily:
@@ -554,7 +555,8 @@ spec:
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
-                - message: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi
+                - message: must be from 16Mi to 4Ti, in Mi, Gi, Ti, M, G or T without
+                    a B, such as 500Mi or 1.5Gi
                   rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi'))
                     && !quantity(self).isGreaterThan(quantity('4Ti'))
               snapshot:
@@ -724,8 +726,8 @@ spec:
                           rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                             && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
                       url:
-                        description: url is https://HOST/PATH, ssh://git@HOST/PATH
-                          or git@HOST:PATH.
+                        description: url is https://HOST/PATH, ssh://USER@HOST/PATH
+                          or USER@HOST:PATH.
                         maxLength: 2048
                         minLength: 1
                         type: string
@@ -735,17 +737,18 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .url
-                      message: 'must not have credentials: put them into a Secret,
-                        and set secretName'
+                      message: 'must not have credentials, not even a user name: put
+                        them into a Secret, and set secretName'
                       rule: '!self.url.matches(''^https://[^/]*@'')'
                     - fieldPath: .url
-                      message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
-                      rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                      message: must be https://HOST/PATH, ssh://USER@HOST/PATH or
+                        USER@HOST:PATH
+                      rule: self.url.matches(r'^((https://|ssh://[\w.-]+@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|[\w.-]+@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
                     - fieldPath: .url
                       message: 'must name a host, without credentials: a DNS name,
                         an IPv4 address, or an IPv6 address in brackets'
-                      rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
-                        && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                      rule: self.url.matches(r'^(https://|(ssh://)?\w[\w.-]{0,63}@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                        && !self.url.matches(r'^(https://|(ssh://)?[\w.-]+@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
                     - fieldPath: .url
                       message: must be ASCII without white space, a query, a fragment,
                         a backslash, an invalid escape, or a segment that is . or
@@ -1041,8 +1044,8 @@ spec:
                       rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                         && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
                   url:
-                    description: url is https://HOST/PATH, ssh://git@HOST/PATH or
-                      git@HOST:PATH.
+                    description: url is https://HOST/PATH, ssh://USER@HOST/PATH or
+                      USER@HOST:PATH.
                     maxLength: 2048
                     minLength: 1
                     type: string
@@ -1052,17 +1055,17 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .url
-                  message: 'must not have credentials: put them into a Secret, and
-                    set secretName'
+                  message: 'must not have credentials, not even a user name: put them
+                    into a Secret, and set secretName'
                   rule: '!self.url.matches(''^https://[^/]*@'')'
                 - fieldPath: .url
-                  message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
-                  rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                  message: must be https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH
+                  rule: self.url.matches(r'^((https://|ssh://[\w.-]+@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|[\w.-]+@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
                 - fieldPath: .url
                   message: 'must name a host, without credentials: a DNS name, an
                     IPv4 address, or an IPv6 address in brackets'
-                  rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
-                    && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                  rule: self.url.matches(r'^(https://|(ssh://)?\w[\w.-]{0,63}@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                    && !self.url.matches(r'^(https://|(ssh://)?[\w.-]+@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
                 - fieldPath: .url
                   message: must be ASCII without white space, a query, a fragment,
                     a backslash, an invalid escape, or a segment that is . or .. or

@@ -116,32 +116,33 @@ func matchRepository(pattern v1alpha1.Pattern, vars Variables, source string) bo
 	return matches(source) || matches(strings.TrimSuffix(source, ".git"))
 }
 
-// repositorySegments splits a Git URL into its transport, its host and its path. The transports are not
-// equivalent: a server may have other directories behind each.
+// repositorySegments splits a Git URL into its transport, its SSH user, its host and its path. Neither the transports
+// nor the users are equivalent: a server may have other directories behind each.
 func repositorySegments(url string) []string {
-	for transport, defaultPort := range map[string]string{"https://": ":443", "ssh://git@": ":22"} {
-		if rest, ok := strings.CutPrefix(url, transport); ok {
-			if rest == anySegments {
-				return []string{transport, anySegments}
-			}
-			host, path, _ := strings.Cut(rest, "/")
-			return append([]string{transport, canonicalHost(strings.TrimSuffix(host, defaultPort))}, segments(path)...)
-		}
+	withServer := func(rest, defaultPort string, start ...string) []string {
+		host, path, _ := strings.Cut(rest, "/")
+		return slices.Concat(start, []string{canonicalHost(strings.TrimSuffix(host, defaultPort))}, segments(path))
 	}
-	rest, isSCP := strings.CutPrefix(url, "git@")
+	if rest, isHTTPS := strings.CutPrefix(url, "https://"); isHTTPS {
+		return withServer(rest, ":443", "https://") // in the pattern for any host, rest is **
+	}
+	login, rest, hasUser := strings.Cut(url, "@")
+	if user, isSSH := strings.CutPrefix(login, "ssh://"); isSSH && hasUser {
+		return withServer(rest, ":22", "ssh://", user)
+	}
 	brackets := 0 // the length of an IPv6 address in brackets, whose colons do not end the host
 	if strings.HasPrefix(rest, "[") {
 		brackets = strings.IndexByte(rest, ']') + 1
 	}
 	host, path, hasPath := strings.Cut(rest[brackets:], ":")
-	if !isSCP || !hasPath {
+	if !hasUser || !hasPath {
 		return nil
 	}
 	transport := "relative to the home directory"
 	if strings.HasPrefix(path, "/") {
 		transport = "absolute"
 	}
-	return append([]string{transport, canonicalHost(rest[:brackets] + host)}, segments(path)...)
+	return append([]string{transport, login, canonicalHost(rest[:brackets] + host)}, segments(path)...)
 }
 
 // matchImage matches an image reference. A digest replaces the tag, which the runtime then ignores.

@@ -26,6 +26,7 @@ func TestAURLIsParsedAsGitParsesIt(t *testing.T) {
 		"ssh://git@git.example.org/a/b":       {overSSH, "ssh://git@git.example.org/a/b", "git.example.org", 22},
 		"ssh://git@git.example.org:2222/~a/b": {overSSH, "ssh://git@git.example.org:2222/~a/b", "git.example.org", 2222},
 		"git@git.example.org:a/b.git":         {overSSH, "git@git.example.org:a/b.git", "git.example.org", 22},
+		"gitea@Git.example.org:a":             {overSSH, "gitea@git.example.org:a", "git.example.org", 22},
 		"git@[2001:db8::1]:a":                 {overSSH, "git@[2001:db8::1]:a", "2001:db8::1", 22},
 	} {
 		if got, err := parseRemote(text); err != nil || got != want {
@@ -33,7 +34,7 @@ func TestAURLIsParsedAsGitParsesIt(t *testing.T) {
 		}
 	}
 	for _, text := range []string{
-		"", "file:///etc", "/etc", "ext::sh -c x", "http://h/a", "git://h/a", "ssh://root@h/a", "ssh://h/a", "root@h:a",
+		"", "file:///etc", "/etc", "ext::sh -c x", "http://h/a", "git://h/a", "ssh://-o@h/a", "ssh://h/a", "-o@h:a", "ext::a@h:a",
 		"https://u:p@h/a", "https://u@h/a", "https://h", "https://h/", "https:///a", "https://h:0/a", "https://h:x/a",
 		"https://-h/a", "https://h,i/a", "https://h/a b", "https://h/a?b", "https://h/a#b", "git@h", "git@-oProxyCommand=x:a",
 		"ssh://git@-oProxyCommand=x/a", "https://127.1/a", "https://h.0x7f/a", "https://[::1/a", "https://h/a\nb",

@@ -31,23 +31,26 @@ type remote struct {
 
 var fullSHA = regexp.MustCompile(`\A[0-9a-f]{40}\z`)
 
+// sshLogin matches an SSH address up to its host.
+var sshLogin = regexp.MustCompile(`\A(ssh://)?\w[\w.-]*@`)
+
 // parseRemote parses a URL that package grant has validated. It repeats the checks that address
 // pinning depends on: if git parsed a different host from the URL, it would connect to an unchecked
 // address.
 func parseRemote(text string) (remote, error) {
 	var r remote
-	var prefix string
+	prefix := sshLogin.FindString(text)
 	switch {
 	case strings.ContainsAny(text, "?#\\ \t\r\n\x00"):
 		return remote{}, newError(Invalid, "the address contains a character that is not allowed in a repository URL")
 	case strings.HasPrefix(text, "https://"):
 		prefix, r.transport = "https://", overHTTPS
-	case strings.HasPrefix(text, "ssh://git@"):
-		prefix, r.transport = "ssh://git@", overSSH
-	case strings.HasPrefix(text, "git@") && !strings.Contains(text, "://"):
-		return parseSCPRemote(text)
+	case strings.HasPrefix(prefix, "ssh://"):
+		r.transport = overSSH
+	case prefix != "" && !strings.Contains(text, "://"):
+		return parseSCPRemote(prefix, text[len(prefix):])
 	default:
-		return remote{}, newError(Invalid, "the address is not https://, ssh://git@ or git@host:path")
+		return remote{}, newError(Invalid, "the address is not https://, ssh://user@ or user@host:path")
 	}
 	r.port = r.transport.defaultPort()
 	authority, path, found := strings.Cut(strings.TrimPrefix(text, prefix), "/")
@@ -73,19 +76,18 @@ func parseRemote(text string) (remote, error) {
 	return r, nil
 }
 
-// parseSCPRemote parses the form git@host:path.
-func parseSCPRemote(text string) (remote, error) {
-	rest := strings.TrimPrefix(text, "git@")
+// parseSCPRemote parses the form user@host:path, whose login ends with the "@".
+func parseSCPRemote(login, rest string) (remote, error) {
 	afterBracket := strings.IndexByte(rest, ']') + 1 // the colons of an IPv6 address do not end the host
 	hostEnd, path, _ := strings.Cut(rest[afterBracket:], ":")
 	if path == "" {
-		return remote{}, newError(Invalid, "the address is not of the form git@host:path")
+		return remote{}, newError(Invalid, "the address is not of the form user@host:path")
 	}
 	r := remote{transport: overSSH, port: overSSH.defaultPort()}
 	if err := r.setHost(rest[:afterBracket] + hostEnd); err != nil {
 		return remote{}, err
 	}
-	r.url = "git@" + r.bracketed() + ":" + path
+	r.url = login + r.bracketed() + ":" + path
 	return r, nil
 }
 
