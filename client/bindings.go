@@ -102,6 +102,7 @@ func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) 
 		return nil, err
 	}
 	for i, m := range o.Spec.Mounts {
+		cleanAddresses(m)
 		if err := c.checkWorkspaceExists(ctx, m, current); err != nil {
 			return nil, err
 		}
@@ -176,6 +177,7 @@ func (c *MountBindings) SetTemplate(ctx context.Context, o *v1alpha1.MountBindin
 		next := current.DeepCopy()
 		m, _ := mountAt(next, target)
 		m.Workspace.Template = t.DeepCopy()
+		cleanAddresses(m)
 		if t != nil {
 			if err := c.completeTemplate(ctx, m, current); err != nil {
 				return nil, err

@@ -21,6 +21,8 @@ var (
 	invalidRef = regexp.MustCompile(`^$|^-|[\pC\pZ~^:?*[\\]`)
 	// urlCredentials matches the userinfo and the query of a URL, which git's configuration may have added.
 	urlCredentials = regexp.MustCompile(`(://)\S*@|\?[^\s']+`)
+	// webPage matches the address of a forge's page for a branch, a file or a change. The group is the repository.
+	webPage = regexp.MustCompile(`^(https://[^/]+/[^/]+/.+?)/(-|tree|blob|src|commits?|pulls?)/`)
 	// droppedConnection matches the messages of git, curl and ssh for a connection that ended early.
 	droppedConnection = regexp.MustCompile(`(?i)reset by peer|connection (was )?(reset|closed)|hung up|empty reply|early eof|unexpected (eof|disconnect)|non-properly terminated`)
 )
@@ -31,7 +33,12 @@ var (
 // A writable copy starts on the branch that was named. If one of current is a copy of that branch at the same target,
 // its commit is kept although the branch may have moved: another commit would be another copy, without the changes.
 func ResolveRevision(ctx context.Context, m v1alpha1.Mount, current ...v1alpha1.Mount) (v1alpha1.Mount, error) {
-	if m.Git == nil || commitID.MatchString(m.Git.Commit) {
+	if m.Git == nil {
+		return m, nil
+	}
+	m.Git = m.Git.DeepCopy()
+	cleanAddresses(m)
+	if commitID.MatchString(m.Git.Commit) {
 		return m, nil
 	}
 	// git would also accept a local path, or a transport that runs a command.
@@ -42,7 +49,6 @@ func ResolveRevision(ctx context.Context, m v1alpha1.Mount, current ...v1alpha1.
 	if err != nil {
 		return m, fmt.Errorf("resolve the revision %.80q (a full commit ID needs no lookup): %w", m.Git.Commit, err)
 	}
-	m.Git = m.Git.DeepCopy()
 	m.Git.Commit = commit
 	if m.CopyOnWrite == nil || branch == "" {
 		return m, nil
@@ -73,6 +79,9 @@ func lookUpRevision(ctx context.Context, url, name string) (commit, branch strin
 	if err != nil && droppedConnection.MatchString(err.Error()) {
 		listed, err = listRemote(ctx, url, refs)
 	}
+	if page := webPage.FindStringSubmatch(url); err != nil && page != nil {
+		err = fmt.Errorf("%w; this looks like the address of a web page, not of a repository: use %s, with the branch as the revision", err, page[1])
+	}
 	if err != nil {
 		return "", "", err
 	}
@@ -92,11 +101,23 @@ func lookUpRevision(ctx context.Context, url, name string) (commit, branch strin
 	}
 	switch {
 	case commit == "":
-		return "", "", fmt.Errorf("%s has no such branch or tag: git ls-remote lists them", url)
+		return "", "", missingRevision(ctx, url, name)
 	case !commitID.MatchString(commit):
 		return "", "", fmt.Errorf("%.80q is not a SHA-1 commit ID: other object formats cannot be mounted", commit)
 	}
 	return commit, branch, nil
+}
+
+// missingRevision explains why a repository lacks a name.
+func missingRevision(ctx context.Context, url, name string) error {
+	all, err := listRemote(ctx, url, []string{"refs/heads/*", "refs/tags/*"})
+	switch {
+	case err == nil && len(all) == 0:
+		return fmt.Errorf("%s is empty: push a first commit, or start without a repository and run git clone there", url)
+	case name == "HEAD":
+		return fmt.Errorf("%s has no default branch: name a branch, which git ls-remote lists", url)
+	}
+	return fmt.Errorf("%s has no such branch or tag: git ls-remote lists them", url)
 }
 
 // peeledSuffix marks the line of ls-remote with the commit that an annotated tag points to.

@@ -312,14 +312,14 @@ controller:
   enabled: null
   # Install the CRDs of MountBindings, MountSnapshots, Workspaces, RetainedData, MountExports, MountPolicies and MountRestrictions, unless another release owns them. Uninstalling keeps the CRDs and their objects.
   crds: true
-  # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`. The files of a deleted namespace stay until an administrator purges them.
-  # @schema {pattern: '^[1-9][0-9]{0,5}[hms]$'}
+  # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in days, hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`. The files of a deleted namespace stay until an administrator purges them.
+  # @schema {pattern: '^[1-9][0-9]{0,5}[hms]$|^[1-9][0-9]{0,3}d$'}
   retention: 168h
-  # How often all stored data of each Workspace and MountSnapshot is read, to find damage while a backup still has that data. In hours or minutes.
-  # @schema {pattern: '^[1-9][0-9]{0,5}[hm]$'}
+  # How often all stored data of each Workspace and MountSnapshot is read, to find damage while a backup still has that data. In days, hours or minutes.
+  # @schema {pattern: '^[1-9][0-9]{0,5}[hm]$|^[1-9][0-9]{0,3}d$'}
   checkInterval: 168h
-  # How long unsaved workspaces may keep cluster-autoscaler and Karpenter from removing their node, in hours or minutes. `0h` turns that off, and removes the right to annotate Nodes.
-  # @schema {pattern: '^(0h|[1-9][0-9]{0,5}[hm])$'}
+  # How long unsaved workspaces may keep cluster-autoscaler and Karpenter from removing their node, in days, hours or minutes. `0h` turns that off, and removes the right to annotate Nodes.
+  # @schema {pattern: '^(0h|[1-9][0-9]{0,5}[hm]|[1-9][0-9]{0,3}d)$'}
   maxNodeProtection: 24h
   # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
   defaultPolicy: true

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/internal/cli/progress"
@@ -114,6 +113,7 @@ workspaces: directories that are saved, so that they outlive their Pod.`,
 	root.SetVersionTemplate(fmt.Sprintf("%s %s (%s, %s/%s)\n", programName, version, runtime.Version(), runtime.GOOS, runtime.GOARCH))
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	addCommands(root, openBucket)
+	cmdline.AcceptDays(root)
 	// Complete file names only for flags that opt in with completeFilename.
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultHelpCmd()
@@ -196,25 +196,6 @@ func checkDuration(cmd *cobra.Command, flag string, least, most time.Duration) {
 
 // wholeSeconds rounds up the value of a flag that checkDuration has limited to math.MaxInt32 seconds.
 func wholeSeconds(d time.Duration) int32 { return int32(math.Ceil(d.Seconds())) }
-
-// quantityFlag is a flag with a number of bytes in a range.
-type quantityFlag struct {
-	least, most string
-	value       *resource.Quantity // nil without the flag
-}
-
-func (f *quantityFlag) Type() string { return "size" }
-
-func (f *quantityFlag) String() string { return optionalSize(f.value) }
-
-func (f *quantityFlag) Set(text string) error {
-	size, err := resource.ParseQuantity(text)
-	if err != nil || size.Cmp(resource.MustParse(f.least)) < 0 || size.Cmp(resource.MustParse(f.most)) > 0 {
-		return fmt.Errorf("must be from %s to %s, such as 500Mi or 1.5Gi", f.least, f.most)
-	}
-	f.value = resource.NewQuantity(size.Value(), resource.BinarySI) // the API takes no exponent
-	return nil
-}
 
 // checkNamespace rejects an invalid name, for which the API server would return an empty list rather than an error.
 func checkNamespace(cmd *cobra.Command, flag string) {

@@ -45,7 +45,7 @@ func callReasons() []pythonReason {
 		{"CheckpointsDropped", "The workspace's history has exceeded its budget, so some checkpoints were deleted.", "Raise history_budget=, or pin() the checkpoints that you need."},
 		{"UpstreamChanges", "A diff or a patch may include changes that Git has brought in, as with a pull.", "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/guides/use-git.md shows."},
 		{"NameTaken", "A snapshot of something else has this name.", "Pass another name=, or call delete_snapshot() first."},
-		{"RefNotFound", "The repository has no branch or tag with this name.", "Correct ref=, or pass a commit's full ID."},
+		{"RefNotFound", "The repository has no branch or tag with this name, or is empty.", "Correct ref=, or pass a commit's full ID. To an empty repository, push a first commit."},
 		{"RefAmbiguous", "The repository has both a branch and a tag with this name.", "Start ref= with refs/heads/ or refs/tags/."},
 		{"GitMissing", "The client cannot run git, which resolves a branch or a tag.", "Install git, or pass a commit's full ID."},
 		{"GitFailed", "The client's git cannot read the repository's branches and tags.", "Check the URL and the client's access to the repository, or pass a commit's full ID."},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/cli/sizeflag"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -24,13 +25,13 @@ type forkOptions struct {
 	name, target string
 	owner        string
 	noExec       bool
-	size         quantityFlag
+	size         sizeflag.Flag
 	keep         historyFlags
 	idleTTL      time.Duration
 }
 
 func newFork() *cobra.Command {
-	o := forkOptions{size: quantityFlag{least: "16Mi", most: "4Ti"}}
+	o := forkOptions{size: sizeflag.Flag{Least: "16Mi", Most: "4Ti"}}
 	cmd := &cobra.Command{
 		Use:   "fork WORKSPACE POD",
 		Short: "Mount a temporary workspace that starts from another one",
@@ -75,7 +76,7 @@ func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alph
 	if err != nil {
 		return err
 	}
-	options := client.ForkOptions{Name: o.name, Target: target, Owner: o.owner, Size: o.size.value, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
+	options := client.ForkOptions{Name: o.name, Target: target, Owner: o.owner, Size: o.size.Size, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
 	if o.noExec {
 		options.AllowExec = new(false)
 	}

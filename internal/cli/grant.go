@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,17 +15,21 @@ import (
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/sizeflag"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // anyCommit stands in for a commit that does not matter, or is not resolved yet.
 const anyCommit = v1alpha1.UnresolvedCommit
+
+// urlLike matches a URL, HOST:/EXPORT and USER@HOST:PATH, but no image with a digest.
+var urlLike = regexp.MustCompile(`:/|^[\w.-]+@[^/:]+:.*[./]`)
 
 // grantOptions holds the flags of the grant command.
 type grantOptions struct {
@@ -108,7 +113,7 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f.StringVar(&m.Snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from, in place of --kind and --source")
 	f.StringVar(&m.Workspace, "workspace", "", "name of a Workspace to continue or create, which keeps the changes beyond the Pod")
 	f.BoolVar(&g.temporary, "temporary", false, "create or continue a workspace whose files are purged when it is deleted, or after a day without use")
-	f.DurationVar(&g.idleTTL, "idle-ttl", 0, "delete the workspace once it has been unused for so long, such as 720h, and retain its files unless it is temporary (default: as it is)")
+	f.DurationVar(&g.idleTTL, "idle-ttl", 0, "delete the workspace once it has been unused for so long, such as 30d, and retain its files unless it is temporary (default: as it is)")
 	checkDuration(cmd, "idle-ttl", time.Second, math.MaxInt32*time.Second)
 	f.StringVar(&g.takeover, "takeover", "", "the status.writer of a workspace whose node is lost: continue from the last save, without the later changes")
 	f.StringVar(&g.acceptDamage, "accept-damage", "", "the value, such as damaged-3, that a workspace's condition Damaged names: continue without the damaged files")
@@ -137,6 +142,11 @@ func checkMode(cmd *cobra.Command) {
 
 // checkedMount returns the mount that the flags describe, or a usage error.
 func (g *grantOptions) checkedMount(cmd *cobra.Command) (v1alpha1.Mount, error) {
+	g.entry.Source = usertext.Value(g.entry.Source)
+	g.entry.Revision = usertext.Revision(g.entry.Revision)
+	if g.kind == grant.KindBucket {
+		g.entry.Source = usertext.Bucket(g.entry.Source)
+	}
 	m, err := g.mount(cmd)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && isIndex(refusal.Key) { // an index means nothing on the command line
 		refusal.Key = "--target"
@@ -345,9 +355,9 @@ func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
 		return m, fmt.Errorf("--owner %.80q: %w", m.Owner, err)
 	}
 	if g.size != "" {
-		size, err := resource.ParseQuantity(g.size)
-		if err != nil || size.CmpInt64(grant.MinSize) < 0 || size.CmpInt64(grant.MaxSize) > 0 {
-			return m, fmt.Errorf("--size %.80q: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi", g.size)
+		size, err := sizeflag.Parse(g.size, "16Mi", "4Ti")
+		if err != nil {
+			return m, fmt.Errorf("--size %.80q: %w", g.size, err)
 		}
 		m.Size = size.Value()
 	}
@@ -376,7 +386,7 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 		return "--source is missing: the directory or address to mount"
 	case m.Target == "":
 		return "--target is missing: the name of the directory in the Pod"
-	case guessed && strings.Contains(m.Source, ":/"):
+	case guessed && urlLike.MatchString(m.Source):
 		return "--source is a URL, not a directory on the shared volume: pass --kind git, bucket or nfs"
 	case guessed && looksLikeImage(m.Source):
 		return "--source looks like an image: pass --kind image, or --kind home for a directory on the shared volume"

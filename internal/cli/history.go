@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
+	"github.com/datalayer/node-mounts/internal/cli/sizeflag"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -302,7 +303,7 @@ func describeRemains(remains client.Remains) string {
 // historyFlags holds the flags that set a workspace's history.
 type historyFlags struct {
 	last, hourly, daily int32
-	budget              quantityFlag
+	budget              sizeflag.Flag
 }
 
 func (h *historyFlags) addFlags(cmd *cobra.Command) {
@@ -310,7 +311,7 @@ func (h *historyFlags) addFlags(cmd *cobra.Command) {
 	f.Int32Var(&h.last, "keep-last", 0, "how many of a workspace's newest checkpoints are kept, from 1 to 200 (default: as before, or 100)")
 	f.Int32Var(&h.hourly, "keep-hourly", 0, "for how many hours with a save one checkpoint is kept, up to 48 (default: as before, or 24)")
 	f.Int32Var(&h.daily, "keep-daily", 0, "for how many days with a save one checkpoint is kept, up to 30 (default: as before, or 7)")
-	h.budget = quantityFlag{least: "1Mi", most: "64Ti"}
+	h.budget = sizeflag.Flag{Least: "1Mi", Most: "64Ti"}
 	f.Var(&h.budget, "history-budget", "space in the store for a workspace's older checkpoints, such as 20Gi (default: as before, or four times its size)")
 	checkRange(cmd, "keep-last", 1, 200)
 	checkRange(cmd, "keep-hourly", 0, 48)
@@ -328,7 +329,7 @@ func checkRange(cmd *cobra.Command, flag string, least, most int) {
 
 // history returns the zero value if none of the flags is passed.
 func (h *historyFlags) history(cmd *cobra.Command) v1alpha1.History {
-	history := v1alpha1.History{KeepLast: h.last, Budget: h.budget.value}
+	history := v1alpha1.History{KeepLast: h.last, Budget: h.budget.Size}
 	if cmd.Flags().Changed("keep-hourly") {
 		history.KeepHourly = &h.hourly
 	}

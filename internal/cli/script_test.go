@@ -122,7 +122,7 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "timesout": timesOut, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "copies": w.copies,
-			"write": write, "dropped": w.dropped, "driver": drivers.driver, "pending": w.pending,
+			"write": write, "resave": resave, "dropped": w.dropped, "driver": drivers.driver, "pending": w.pending,
 			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder, "saves": saves, "retained": w.retained, "store": w.store,
 		},
 	})

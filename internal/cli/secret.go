@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // secretOptions holds the flags of the secret command.
@@ -39,9 +40,10 @@ mounts the bucket or repository that it is for. Run it again to renew the creden
 existing mounts stay in place. The Secret is deleted with the Pod. An existing Secret of the
 same name is not changed unless this Pod is its only owner.
 
-For a bucket, the keys come from AWS_ACCESS_KEY_ID and its related variables, or else from
-the AWS_PROFILE profile in ~/.aws/credentials. For other login methods, pipe in the output
-of the AWS CLI, as in the examples. A renewal keeps the region, endpoint, KMS key and
+For a bucket, the keys, the region and the endpoint come from the variables of the AWS CLI,
+or else from the AWS_PROFILE profile in ~/.aws. For other login methods, pipe in the output
+of the AWS CLI, as in the examples. -f also takes the CSV file of the AWS console, or the
+variables of its access portal. A renewal keeps the region, endpoint, KMS key and
 --requester-pays unless you pass their flags.
 
 For an HTTPS repository, paste the token at the prompt, or pipe in the token or the output
@@ -61,7 +63,7 @@ No flag takes a credential, because it would end up in your shell's history.`,
 	f.StringVar(&k.name, "name", "", "name of the Secret (default: derived from the Pod's name and the source)")
 	f.StringVarP(&k.file, "filename", "f", "", "file with the credential, - for standard input")
 	f.StringVar(&k.region, "region", "", "region of the bucket (default: from your AWS configuration)")
-	f.StringVar(&k.endpoint, "endpoint-url", "", "S3 endpoint, if not AWS (default: AWS_ENDPOINT_URL)")
+	f.StringVar(&k.endpoint, "endpoint-url", "", "S3 endpoint, if not AWS (default: from your AWS configuration)")
 	f.BoolVar(&k.anonymous, "anonymous", false, "store no keys, and send unsigned requests to a public bucket")
 	f.StringVar(&k.sseKMSKeyID, "sse-kms-key-id", "", "KMS key that encrypts new objects (default: the bucket's encryption)")
 	f.BoolVar(&k.requesterPays, "requester-pays", false, "accept the charges of a Requester Pays bucket")
@@ -79,10 +81,10 @@ func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, stri
 		return m, nil, cmdline.Usage(errors.New("--source is missing: a bucket or a repository"),
 			"for the kind secret, use `kubectl create secret generic`, and label it "+v1alpha1.MountableLabel+"=true")
 	}
-	m = grant.Mount{Kind: grant.KindBucket, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
+	m = grant.Mount{Kind: grant.KindBucket, Source: usertext.Bucket(k.source), Target: "x", Mode: grant.ReadOnly}
 	read = k.readBucket
-	if strings.Contains(m.Source, ":") { // bucket names have no colon
-		m.Kind = grant.KindGit
+	if first, _, _ := strings.Cut(m.Source, "/"); strings.Contains(first, ":") { // bucket names have no colon
+		m.Kind, m.Source = grant.KindGit, usertext.Value(k.source)
 		m.Revision = anyCommit
 		read = k.readRepository
 	}

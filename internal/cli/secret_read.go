@@ -3,23 +3,22 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/datalayer/node-mounts/internal/cli/awsconfig"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
 // maxCredentialBytes is larger than any real credential.
@@ -45,7 +44,7 @@ func (c *credentialFlags) hasBucketFlags() bool {
 	return hasLocation || c.anonymous || c.hasSigningFlags()
 }
 
-// readCredential reads a file, or stdin if file is "-".
+// readCredential returns the decoded text of a file, or of stdin if file is "-".
 func readCredential(stdin io.Reader, file string) ([]byte, error) {
 	in := stdin
 	if file != "-" {
@@ -60,7 +59,7 @@ func readCredential(stdin io.Reader, file string) ([]byte, error) {
 	if len(text) > maxCredentialBytes {
 		return nil, fmt.Errorf("%s is larger than %d KiB, too large for a credential", file, maxCredentialBytes>>10)
 	}
-	return text, err
+	return usertext.Decode(text), err
 }
 
 // readBucket returns the Secret data for a bucket, from -f or from the sources that the AWS CLI
@@ -73,21 +72,10 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	if c.anonymous && wantsSigning {
 		return nil, cmdline.Usage(errors.New("--anonymous cannot be combined with -f, --sse-kms-key-id or --requester-pays, which are for signed requests"), "")
 	}
-	found := map[string]string{awscreds.KeyAnonymous: "true"} // the profile's region says nothing about a public bucket
-	if !c.anonymous {
-		found = awsProfile()
+	found, err := c.locateBucket(cmd)
+	if err != nil {
+		return nil, err
 	}
-	if c.file != "" {
-		text, err := readCredential(cmd.InOrStdin(), c.file)
-		if err != nil {
-			return nil, err
-		}
-		if err := parseAWSCredentials(text, found); err != nil {
-			return nil, cmdline.WithHint(err, exportCredentialsHint)
-		}
-	}
-	found[awscreds.KeyRegion] = cmp.Or(c.region, found[awscreds.KeyRegion])
-	found[awscreds.KeyEndpointURL] = cmp.Or(c.endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
 	found[awscreds.KeySSEKMSKeyID] = c.sseKMSKeyID
 	if c.requesterPays {
 		found[awscreds.KeyRequesterPays] = "true"
@@ -98,7 +86,7 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	}
 	data := map[string][]byte{}
 	for key, value := range found {
-		if value != "" {
+		if value = usertext.Value(value); value != "" {
 			data[key] = []byte(value)
 		}
 	}
@@ -112,66 +100,32 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	return data, nil
 }
 
-// awsProfile returns the credentials and region from the environment, or else from the AWS CLI's
-// files. The map's keys are those of the Secret.
-func awsProfile() map[string]string {
-	home, _ := os.UserHomeDir()
-	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
-	configFile := cmp.Or(os.Getenv("AWS_CONFIG_FILE"), filepath.Join(home, ".aws", "config"))
-	credentialsFile := cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join(home, ".aws", "credentials"))
-	in := readINI(configFile, profile, "profile "+profile)
-	maps.Copy(in, readINI(credentialsFile, profile))
-	found := map[string]string{
-		awscreds.KeyAccessKeyID: in["aws_access_key_id"], awscreds.KeySecretAccessKey: in["aws_secret_access_key"], awscreds.KeySessionToken: in["aws_session_token"],
+// locateBucket returns a bucket's keys, region and endpoint, by their keys in the Secret.
+func (c *credentialFlags) locateBucket(cmd *cobra.Command) (map[string]string, error) {
+	profile, err := awsconfig.Load()
+	if err != nil {
+		return nil, err
 	}
-	if id := os.Getenv("AWS_ACCESS_KEY_ID"); id != "" {
-		found = map[string]string{
-			awscreds.KeyAccessKeyID: id, awscreds.KeySecretAccessKey: os.Getenv("AWS_SECRET_ACCESS_KEY"),
-			awscreds.KeySessionToken: os.Getenv("AWS_SESSION_TOKEN"), awscreds.KeyExpiration: os.Getenv("AWS_CREDENTIAL_EXPIRATION"),
+	found := profile.Keys
+	switch {
+	case c.anonymous:
+		found = map[string]string{awscreds.KeyAnonymous: "true"}
+		profile.Region = "" // it says nothing about a public bucket
+	case c.file != "":
+		text, err := readCredential(cmd.InOrStdin(), c.file)
+		if err != nil {
+			return nil, err
+		}
+		if found, err = awsconfig.ParseKeys(text); err != nil {
+			return nil, cmdline.WithHint(err, exportCredentialsHint)
 		}
 	}
-	found[awscreds.KeyRegion] = cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"), in["region"])
-	return found
-}
-
-// readINI returns the keys in the named sections of an INI file. A missing file has no keys.
-func readINI(file string, sections ...string) map[string]string {
-	found, inSection := map[string]string{}, false
-	text, _ := os.ReadFile(file)
-	for line := range strings.Lines(string(text)) {
-		line = strings.TrimSpace(line)
-		if strings.HasPrefix(line, "[") {
-			inSection = slices.Contains(sections, strings.TrimSpace(strings.Trim(line, "[]")))
-			continue
-		}
-		if key, value, ok := strings.Cut(line, "="); ok && inSection {
-			found[strings.TrimSpace(key)] = strings.TrimSpace(value)
-		}
+	found[awscreds.KeyRegion] = cmp.Or(c.region, profile.Region)
+	found[awscreds.KeyEndpointURL] = profile.Endpoint
+	if cmd.Flags().Changed("endpoint-url") { // an empty one selects AWS
+		found[awscreds.KeyEndpointURL] = c.endpoint
 	}
-	return found
-}
-
-// parseAWSCredentials parses the output of `aws configure export-credentials` or `aws sts` into
-// found.
-func parseAWSCredentials(text []byte, found map[string]string) error {
-	type keys struct{ AccessKeyID, SecretAccessKey, SessionToken, Expiration string } // encoding/json ignores case
-	var doc struct {
-		keys
-		Credentials keys
-	}
-	if json.Unmarshal(text, &doc) != nil {
-		return errors.New("the input is not JSON with an AccessKeyId") // the parser's error could quote the credential
-	}
-	k := doc.Credentials
-	if k.AccessKeyID == "" {
-		k = doc.keys
-	}
-	if k.AccessKeyID == "" {
-		return errors.New("the input has no AccessKeyId")
-	}
-	found[awscreds.KeyAccessKeyID], found[awscreds.KeySecretAccessKey] = k.AccessKeyID, k.SecretAccessKey
-	found[awscreds.KeySessionToken], found[awscreds.KeyExpiration] = k.SessionToken, k.Expiration
-	return nil
+	return found, nil
 }
 
 // readRepository returns the Secret data for a git repository.
@@ -200,7 +154,8 @@ func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map
 		return data, nil
 	}
 	token := bytes.TrimSpace(text)
-	if len(token) == 0 || bytes.ContainsAny(token, " \n") {
+	isURL := bytes.Contains(token, []byte("://")) // a line of ~/.git-credentials
+	if len(token) == 0 || isURL || bytes.ContainsAny(token, " \n\x00") {
 		return nil, cmdline.WithHint(errors.New("the input is not a token"), "pass only the token, or the output of `git credential fill`")
 	}
 	return map[string][]byte{"token": token}, nil

@@ -48,6 +48,7 @@ func ShutdownSignals() []os.Signal {
 func Run(cmd *cobra.Command, args []string, stdout, stderr io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), ShutdownSignals()...)
 	defer stop()
+	AcceptDays(cmd)
 	cmd.SetArgs(args)
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)

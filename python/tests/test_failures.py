@@ -410,7 +410,7 @@ ELSEWHERE = Checkpoint("a", "other", 1, "sha256:" + "0" * 64, datetime.now(UTC),
 
 # The call, the argument, and a pattern for the text.
 INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
-    (lambda w: w.mount(HOME, Empty("a", size="1.5GB")), "size", '(?s)a: size: .*size="1.5Gi"'),
+    (lambda w: w.mount(HOME, Empty("a", size="1.5Mi")), "size", '(?s)a: size: .*size="1.5Gi"'),
     (lambda w: w.mount(Empty("a", size=100)), "size", "from 16Mi to 4Ti"),
     (lambda w: w.mount(Secret("a", "a", default_mode=600)), "default_mode", "default_mode=0o440"),
     (lambda w: w.mount(Home("a", "home/{user}")), "path", "looks like a template"),
@@ -423,7 +423,7 @@ INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
     (lambda w: w.mount(Git("a", URL, "v*")), "ref", "a branch, a tag or a commit ID"),
     (lambda w: w.mount(Image("a", "ada:hunter2@host/a")), "reference", "without a scheme or credentials"),
     (lambda w: w.mount(Workspace("a", "$(user)")), "name", "lower-case letters"),
-    (lambda w: w.mount(w.workspace(size="1.5GB")), "size", "is not a size"),
+    (lambda w: w.mount(w.workspace(size="1,5GB")), "size", "is not a size"),
     (lambda w: w.mount(w.workspace(size=100)), "size", "from 16Mi to 4Ti"),
     (lambda w: w.mount(w.workspace(git=URL, image="a")), None, "at most one of"),
     (lambda w: w.mount(w.workspace(ref="main")), "git", "require git"),

@@ -20,6 +20,7 @@ func TestTheRightToPatchNodesComesWithItsPolicy(t *testing.T) {
 		"admission: {agents: {enabled: false}}":  true,
 		"admission: {agents: {actions: [Warn]}}": true,
 		"controller: {maxNodeProtection: 0h}":    false,
+		"controller: {maxNodeProtection: 2d}":    true,
 	} {
 		r := must(t, least, withWorkspaces, values)
 		mayPatch := allows(rulesOf(t, r, fullname+"-workspaces"), "patch", "nodes")

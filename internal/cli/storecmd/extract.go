@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/progress"
+	"github.com/datalayer/node-mounts/internal/cli/sizeflag"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
@@ -28,7 +29,7 @@ type extractRun struct {
 	checkpoint    int64
 	recovered     string
 	tar, verbatim bool
-	maxSize       resource.QuantityValue
+	maxSize       sizeflag.Flag
 
 	out, errOut io.Writer
 	// lost counts the paths that are damaged or could not be created, and unsafe those that --verbatim would keep.
@@ -36,7 +37,7 @@ type extractRun struct {
 }
 
 func newExtract(open BucketOpener) *cobra.Command {
-	x := extractRun{maxSize: resource.QuantityValue{Quantity: resource.MustParse("100Gi")}}
+	x := extractRun{maxSize: sizeflag.Flag{Least: "0", Most: "1Ei", Size: new(resource.MustParse("100Gi"))}}
 	cmd := &cobra.Command{
 		Use:   "extract STORE NAMESPACE/NAME OUTPUT",
 		Short: "Write all files of a checkpoint to a directory or a tar",
@@ -122,7 +123,7 @@ func (x *extractRun) extract(ctx context.Context, store storage.Storage, d backu
 		fmt.Fprintln(x.errOut, "warning: the result is untrusted: git runs the sandbox's code there, also from an editor or a shell prompt, and symlinks may lead to your own files")
 	}
 	write := func(to view.Target) error {
-		options := view.ExtractOptions{Verbatim: x.verbatim, MaxBytes: x.maxSize.Value(), Omitted: x.report}
+		options := view.ExtractOptions{Verbatim: x.verbatim, MaxBytes: x.maxSize.Size.Value(), Omitted: x.report}
 		return view.Extract(ctx, to, opened.Content, options)
 	}
 	if x.tar {

@@ -255,7 +255,7 @@ func controllerIsDown(r *retaining) {
 	r.must(r.Delete(r.Context(), first))
 	bind(strings.Repeat("b", 40)) // the branch has moved
 	r.waitFor(templated, v1alpha1.ReasonWaitingForController)
-	r.start("--retention=1h")
+	r.start("--retention=1d")
 
 	if got := entry(); got.Workspace != want.Workspace || got.Revision != want.Revision {
 		r.Errorf("the Pod gets %+v, want %+v", got, want)

@@ -15,7 +15,9 @@ TIMEOUT = 30
 
 # git sees the URL before the API server does. It must not get credentials, a local path or a transport that runs a
 # command.
-URL = re.compile(r"(https://|ssh://git@|git@)[\w\[][\w.:\[\]-]*[:/][^\s?#@]+", re.ASCII)
+URL = re.compile(r"(https://|(ssh://)?\w[\w.-]{0,63}@)[\w\[][\w.:\[\]-]*[:/][^\s?#@]+", re.ASCII)
+# The address of a forge's page for a branch, a file or a change. The group is the repository.
+WEB_PAGE = re.compile("(https://[^/]+/[^/]+/.+?)/(-|tree|blob|src|commits?|pulls?)/")
 PASS_A_COMMIT = "pass a commit ID of 40 digits as ref="
 # A credential helper that reads its environment, because other users of the machine can see a command's arguments.
 HELPER = r"""!f() { printf 'username=%s\npassword=%s\n' "$NODE_MOUNTS_USERNAME" "$NODE_MOUNTS_TOKEN"; }; f"""
@@ -28,7 +30,8 @@ def resolve(mount: Git, deadline: float) -> Json:
         message = "a branch or a tag cannot be resolved in a URL with variables"
         raise invalid_argument("ref", message, mount.target, f"Write the URL out, or {PASS_A_COMMIT}.")
     if not URL.fullmatch(mount.url):
-        message = "the url must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH, without credentials"
+        forms = "https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH"
+        message = f"the url must be {forms}, without a query, a fragment or credentials, such as USER@ after https://"
         raise invalid_argument("url", message, mount.target)
     if not re.fullmatch(r"[^\x00-\x20~^:?*\[\\]+", name):
         raise invalid_argument("ref", "the ref must be a branch, a tag or a commit ID", mount.target)
@@ -44,8 +47,7 @@ def resolve(mount: Git, deadline: float) -> Json:
             commits[ref] = value
     found = [n for n in names if n in commits]
     if not found:
-        message = f"{mount.url} has no branch or tag {name!r}"
-        raise GitError("RefNotFound", message, f"Correct the name, or {PASS_A_COMMIT}.", mount.target)
+        raise _not_found(mount, deadline)
     if len(found) > 1:
         message = f"{mount.url} has both a branch and a tag {name!r}"
         raise GitError("RefAmbiguous", message, f'Pass ref="{found[0]}" or ref="{found[1]}".', mount.target)
@@ -54,6 +56,15 @@ def resolve(mount: Git, deadline: float) -> Json:
     if (branch := links.get(ref, ref)).startswith("refs/heads/"):
         resolved["branch"] = branch.removeprefix("refs/heads/")
     return resolved
+
+
+def _not_found(mount: Git, deadline: float) -> GitError:
+    problem, remedy = f"has no branch or tag {mount.ref!r}", f"Correct the name, or {PASS_A_COMMIT}."
+    if not _ls_remote(mount, ["refs/heads/*", "refs/tags/*"], deadline):
+        problem, remedy = "is empty", "Push a first commit, or start without a repository and run git clone there."
+    elif mount.ref == "HEAD":
+        problem, remedy = "has no default branch", "Pass a branch as ref=."
+    return GitError("RefNotFound", f"{mount.url} {problem}", remedy, mount.target)
 
 
 def _credentials(mount: Git) -> tuple[list[str], dict[str, str]]:
@@ -98,6 +109,8 @@ def _ls_remote(mount: Git, patterns: list[str], deadline: float) -> str:
     if mount.token:
         access = "that the token may read the repository"
     remedy = f"Check the URL, and {access}; or {PASS_A_COMMIT}."
+    if page := WEB_PAGE.match(mount.url):
+        remedy = f"This looks like the address of a web page, not of a repository: use {page[1]}, and ref=. {remedy}"
     raise GitError("GitFailed", f"cannot resolve {mount.ref!r} in {mount.url}: {cause}", remedy, mount.target)
 
 

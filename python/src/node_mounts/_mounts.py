@@ -9,10 +9,9 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
 from typing import Any, ClassVar
 
-from kubernetes.utils import parse_quantity
-
 from ._checkpoints import select_checkpoint
 from ._errors import check_types, invalid_argument
+from ._input import clean_size, clean_text, split_bucket
 from ._object_names import Names
 from ._types import Checkpoint, Json
 
@@ -20,6 +19,9 @@ COMMIT = re.compile("[0-9a-fA-F]{40}")
 
 # The target of the mount that is the root filesystem. The Go package internal/contract/rootfs defines it.
 ROOT_TARGET = "rootfs"
+
+# The arguments that people paste, or read from a file.
+_PASTED_ARGUMENTS = ("url", "git", "ref", "branch", "token", "username", "reference", "image", "server", "path")
 
 # The arguments of Workspace whose names differ from the fields of its template.
 _TEMPLATE_ARGUMENTS = {
@@ -63,6 +65,11 @@ class Mount:
             raise TypeError("Mount has no source: use one of its subclasses, such as Home, Git or Empty")
         if not isinstance(self.target, str):
             raise invalid_argument("target", f"the target must be a string, not {type(self.target).__name__}")
+        for name, value in vars(self).items():
+            if isinstance(value, str) and name in _PASTED_ARGUMENTS:
+                object.__setattr__(self, name, clean_text(value))
+            elif value is not None and name in ("size", "history_budget") and not isinstance(value, int):
+                object.__setattr__(self, name, clean_size(name, str(value), self.target))
 
     def to_dict(self) -> Json:
         """Returns the mount as an entry of a MountBinding's `spec.mounts`."""
@@ -80,7 +87,7 @@ class Mount:
 @dataclass(frozen=True, kw_only=True)
 class _Sized(Mount):
     size: str | int | None = None
-    """The space for a writable copy's changes, such as "1.5Gi" or a number of bytes. The default fits the policy."""
+    """The space for a writable copy's changes, such as "1.5Gi", "2GB" or bytes. The default fits the policy."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -175,10 +182,18 @@ class Bucket(Mount):
 
     _member = "bucket"
     name: str
+    """The bucket's name, or a URI such as "s3://lake/2026"."""
     prefix: str | None = None
     _: KW_ONLY
     secret_name: str | None = None
     role: str | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if isinstance(self.name, str):
+            name, prefix = split_bucket(self.name, self.prefix)
+            object.__setattr__(self, "name", name)
+            object.__setattr__(self, "prefix", prefix)
 
 
 @dataclass(frozen=True)
@@ -327,11 +342,6 @@ class Workspace(_Sized):
             raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
         if not isinstance(self.idle_ttl, timedelta | None):
             raise invalid_argument("idle_ttl", "the idle_ttl must be a timedelta", self.target)
-        for argument, size in {"size": self.size, "history_budget": self.history_budget}.items():
-            try:
-                parse_quantity(size or 0)
-            except ValueError:
-                raise invalid_argument(argument, f"{size!r} is not a size", self.target) from None
 
     def to_dict(self) -> Json:
         """Returns the mount as an entry of a MountBinding's `spec.mounts`, including the workspace's template."""

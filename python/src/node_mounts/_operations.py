@@ -38,6 +38,7 @@ from ._errors import (
 )
 from ._export import Export
 from ._history import History
+from ._input import deadline_after
 from ._keys import withdraw_unmounted
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._object_names import qualified
@@ -81,7 +82,7 @@ class Operations:
     def __init__(
         self, transport: Transport, policy: str, namespace: str, progress: Callable[[Progress], object], timeout: float
     ) -> None:
-        self.api = Api(transport, time.monotonic() + timeout)
+        self.api = Api(transport, deadline_after(timeout))
         self.retained = Retained(self.api, policy, namespace)
         self.users = Users(self.api, policy, namespace)
         self.workspaces = Workspaces(self.api, policy, namespace, progress)

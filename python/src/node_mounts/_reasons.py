@@ -256,7 +256,7 @@ REMEDIES = {
     "CheckpointsDropped": "Raise history_budget=, or pin() the checkpoints that you need.",
     "UpstreamChanges": "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/guides/use-git.md shows.",
     "NameTaken": "Pass another name=, or call delete_snapshot() first.",
-    "RefNotFound": "Correct ref=, or pass a commit's full ID.",
+    "RefNotFound": "Correct ref=, or pass a commit's full ID. To an empty repository, push a first commit.",
     "RefAmbiguous": "Start ref= with refs/heads/ or refs/tags/.",
     "GitMissing": "Install git, or pass a commit's full ID.",
     "GitFailed": "Check the URL and the client's access to the repository, or pass a commit's full ID.",

@@ -13,6 +13,7 @@ from k8s_agent_sandbox.constants import CLIENT_REQUEST_TIME_ANNOTATION, CREATED_
 from .._api import BINDINGS, CLAIMS, RETRY_INTERVAL, Api, unless_not_found
 from .._bindings import Binding
 from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
+from .._input import deadline_after
 from .._keys import Keys
 from .._mounts import Workspace, generated_names
 from .._operations import Operations
@@ -48,7 +49,7 @@ class Opening:
         self._sdk = sdk
         self._call = call
         self._request = request
-        self._deadline = time.monotonic() + timeout
+        self._deadline = deadline_after(timeout)
         self._id = secrets.token_hex(8)
         self._holds = ExitStack()
         self._session: Session | None = None  # of the claim that this call has created, or has found to be its user's

@@ -8,6 +8,7 @@ from typing import Any
 
 from .._checkpoints import find_checkpoint
 from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error, warn
+from .._input import deadline_after
 from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
 from ._pause import pause
@@ -30,7 +31,7 @@ class Rewind:
         self._session = runtime.session
         self._new_call = call
         self._stop_processes = stop_processes
-        self._deadline = time.monotonic() + timeout
+        self._deadline = deadline_after(timeout)
 
     def _remaining(self) -> float:
         return self._deadline - time.monotonic()
