@@ -2,11 +2,14 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
@@ -87,11 +90,37 @@ func (c *Workspaces) mountingPod(ctx context.Context, w *v1alpha1.Workspace) (st
 		return w.Status.PodName, nil
 	}
 	for i := range bindings {
-		if b := &bindings[i]; mountsWorkspace(b, w.Name) && len(b.Status.Pods) > 0 {
-			return b.Status.Pods[0].Name, nil
+		b := &bindings[i]
+		if !mountsWorkspace(b, w.Name) {
+			continue
+		}
+		for _, pod := range b.Status.Pods {
+			if isEnding, err := c.isEnding(ctx, b, pod.Name); !isEnding {
+				return pod.Name, err
+			}
 		}
 	}
 	return "", err
+}
+
+// isEnding reports whether the claim or the Pod of a binding has been deleted, which its status shows only later.
+func (c *Workspaces) isEnding(ctx context.Context, b *v1alpha1.MountBinding, pod string) (bool, error) {
+	request := c.api.Get().AbsPath("/api/v1").Namespace(b.Namespace).Resource("pods").Name(pod).SetHeader("Accept", runtime.ContentTypeJSON)
+	if claim := b.Spec.Pods.SandboxClaim; claim != "" {
+		request = ofClaims(c.api.Get(), b.Namespace).Name(claim)
+	}
+	var object metav1.PartialObjectMetadata
+	response, err := request.Do(ctx).Raw()
+	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) {
+		return apierrors.IsNotFound(err), nil
+	}
+	if err == nil {
+		err = json.Unmarshal(response, &object)
+	}
+	if err != nil {
+		return false, fmt.Errorf("find out whether the Pod %s is being deleted: %w", pod, err)
+	}
+	return object.DeletionTimestamp != nil, nil
 }
 
 // mountsWorkspace reports whether a Pod has the workspace through b, and is to keep it. Binding.mounts_workspace in

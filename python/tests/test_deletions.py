@@ -3,14 +3,25 @@
 import secrets
 import subprocess
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 import pytest
 from agent import Agent, commit, read_head, save_files, workspace_directory
-from cluster import Cluster, adas, required, until
-from test_users import add_sandbox, claims
+from cluster import NAMESPACE, Cluster, adas, required, until
+from test_client import add_claim
+from test_users import CLAIMS_PATH, add_sandbox, claims
 
-from node_mounts import Client, Empty, MountError, PolicyDeniedError, WaitTimeoutError, Workspace, WorkspaceWarning
+from node_mounts import (
+    Claim,
+    Client,
+    Empty,
+    MountError,
+    PolicyDeniedError,
+    WaitTimeoutError,
+    Workspace,
+    WorkspaceWarning,
+)
 from node_mounts._object_names import Names
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -103,6 +114,32 @@ def test_a_final_save_or_a_refused_request_needs_no_force(
         mounts.unmount(agent.pod, "work", user="ada", timeout=0)
     with pytest.raises(WaitTimeoutError, match="Terminating"):
         mounts.delete_workspace(work.name, user="ada", timeout=0)
+
+
+@pytest.mark.parametrize("client", ["python", "cli"])
+@pytest.mark.parametrize("deleted", ["pod", "claim"])
+def test_a_sandbox_that_is_being_deleted_needs_no_force(
+    served: Cluster, mounts: Client, work: Workspace, deleted: str, client: str
+) -> None:
+    claim, owner = add_claim(served)
+    name = claim["name"]
+    pod = served.add_pod(name=name, labels={"agents.x-k8s.io/claim-uid": claim["uid"]}, ownerReferences=[owner])
+    with Agent(served, pod):
+        mounts.mount(Claim(name, NAMESPACE) if deleted == "claim" else name, work, user="ada")
+        with pytest.raises(MountError, match="WorkspaceInUse"):
+            mounts.delete_workspace(work.name, user="ada")
+    path = f"{CLAIMS_PATH}/{name}" if deleted == "claim" else f"/api/v1/namespaces/{NAMESPACE}/pods/{name}"
+    held = served.call("GET", path)
+    served.call("PUT", path, held | {"metadata": held["metadata"] | {"finalizers": ["example.org/slow"]}})
+    served.call("DELETE", path)
+
+    if client == "cli":
+        assert cli(served, "delete", "workspace", work.name, "--user=ada", "--wait=false").returncode == 0
+    else:
+        with suppress(WaitTimeoutError):
+            mounts.delete_workspace(work.name, user="ada", timeout=0)
+    held = served.call("GET", path)
+    served.call("PUT", path, held | {"metadata": held["metadata"] | {"finalizers": []}})
 
 
 def test_calls_that_save_report_omitted_files(served: Cluster, either: Client, pod: str, work: Workspace) -> None:

@@ -228,7 +228,25 @@ class Workspaces:
                 raise
             return str(o["status"].get("podName", ""))
         mounting = [b for b in bindings if Binding(b).mounts_workspace(o["metadata"]["name"])]
-        return next((pod["name"] for b in mounting for pod in b["status"].get("pods", ())), None)
+        for b in mounting:
+            for pod in b["status"].get("pods", ()):
+                if not await self._is_ending(b, pod["name"]):
+                    return str(pod["name"])
+        return None
+
+    async def _is_ending(self, binding: Json, pod: str) -> bool:
+        """Reports whether the binding's claim or Pod has been deleted, which its status shows only later."""
+        namespace = binding["metadata"]["namespace"]
+        try:
+            if claim := binding["spec"]["pods"].get("sandboxClaim"):
+                o = await self._api.get(CLAIMS, namespace, claim)
+            else:
+                o = await self._api.request("CoreV1Api", "read_namespaced_pod", pod, namespace)
+        except ApiError as error:
+            if error.reason not in ("NotFound", "Forbidden"):
+                raise
+            return error.reason == "NotFound"
+        return bool(o["metadata"].get("deletionTimestamp"))
 
     async def _end_sandbox_of(self, o: Json) -> None:
         """Follows the Workspace's deletion, after which its sandbox cannot wake."""
