@@ -46,11 +46,13 @@ type Export struct {
 	// commit, the image or the empty directory, and so include the changes in a base snapshot. A fork is instead
 	// compared with the state in which it was forked.
 	Since *Checkpoint
-	// Ignored makes Diff and Patch include .git, and the files that the base's .gitignore rules exclude.
+	// Ignored makes Diff, Patch and Archive include the files that Git ignores. Diff then also includes .git.
 	Ignored bool
 
 	// Warn, unless it is nil, receives a message if something was omitted, or may have changed since the save.
 	Warn func(message string)
+	// OnIgnored, unless it is nil, receives the topmost paths of what was left out because Ignored is false.
+	OnIgnored func(paths []string)
 }
 
 // Entry is one name in a directory.
@@ -76,6 +78,8 @@ type Diff struct {
 	Changes []Change `json:"changes"`
 	// Ignored is the number of further changes that [Export.Ignored] would add.
 	Ignored int `json:"ignored"`
+	// IgnoredPaths are the topmost paths of those changes. That of a directory ends with a slash.
+	IgnoredPaths []string `json:"ignoredPaths,omitempty"`
 }
 
 // Change is one difference between two states.
@@ -130,7 +134,14 @@ func (e Export) Diff(ctx context.Context) (Diff, error) {
 	}
 	options.Ignored = e.Ignored
 	changes, result, err := downloadLines[Change](ctx, e, export.Diff, options)
-	return Diff{Changes: changes, Ignored: result.Ignored}, err
+	return Diff{Changes: changes, Ignored: result.Ignored, IgnoredPaths: ignoredPaths(result)}, err
+}
+
+func ignoredPaths(result export.Result) (paths []string) {
+	for _, path := range result.IgnoredPaths {
+		paths = append(paths, string(path))
+	}
+	return paths
 }
 
 // Patch writes the changes to w as a patch for `git apply`. It returns the number of changes that were left out because
@@ -143,6 +154,18 @@ func (e Export) Patch(ctx context.Context, w io.Writer) (ignored int, _ error) {
 	options.Ignored = e.Ignored
 	result, err := e.download(ctx, w, export.Patch, options)
 	return result.Ignored, err
+}
+
+// Archive writes all files of a directory, or of the whole mount if dir is empty, as a tar that is safe to unpack into an
+// empty directory. The members keep their paths in the mount. It never includes .git.
+func (e Export) Archive(ctx context.Context, w io.Writer, dir string) error {
+	options, err := e.pathOptions(dir)
+	if err != nil {
+		return err
+	}
+	options.Ignored = e.Ignored
+	_, err = e.download(ctx, w, export.Archive, options)
+	return err
 }
 
 // Tar writes the added and modified files as a tar that is safe to unpack into an empty directory. Its member
@@ -226,6 +249,9 @@ func (e Export) download(ctx context.Context, w io.Writer, format export.Format,
 	}
 	if result.Message != "" && e.Warn != nil {
 		e.Warn(result.Message)
+	}
+	if len(result.IgnoredPaths) > 0 && e.OnIgnored != nil {
+		e.OnIgnored(ignoredPaths(result))
 	}
 	return result, err
 }

@@ -364,14 +364,14 @@ controller:
     - {key: CriticalAddonsOnly, operator: Exists}
     - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
     - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
-  # Requests and limits, also of the workspace controller. With less than 768Mi, several crafted reads at once can restart that.
+  # Requests and limits, also of the workspace controller. With less than 1Gi, several crafted reads at once can restart that.
   # @schema resources
   resources:
     requests:
       cpu: 10m
       memory: 64Mi
     limits:
-      memory: 768Mi
+      memory: 1Gi
 
 # The kinds `persistentVolumeClaim` and `image` are mounted from holders: small Pods that the controller creates in the tenant's namespace and on its node, for which kubelet mounts the claim or the image.
 holders:

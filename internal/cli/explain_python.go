@@ -44,6 +44,7 @@ func callReasons() []pythonReason {
 		{"ConcurrentChange", "Another call has changed the same target or history during the wait.", "Do not change one thing from two places at once. Repeat the call if you still need it."},
 		{"CheckpointsDropped", "The workspace's history has exceeded its budget, so some checkpoints were deleted.", "Raise history_budget=, or pin() the checkpoints that you need."},
 		{"UpstreamChanges", "A diff or a patch may include changes that Git has brought in, as with a pull.", "For a patch that applies upstream, pass a checkpoint of upstream's files as since=, as docs/guides/use-git.md shows."},
+		{"ResultIncomplete", "A diff, a patch or an archive may lack changes that Git would include.", "Get the files that the message names with read() or export()."},
 		{"NameTaken", "A snapshot of something else has this name.", "Pass another name=, or call delete_snapshot() first."},
 		{"RefNotFound", "The repository has no branch or tag with this name, or is empty.", "Correct ref=, or pass a commit's full ID. To an empty repository, push a first commit."},
 		{"RefAmbiguous", "The repository has both a branch and a tag with this name.", "Start ref= with refs/heads/ or refs/tags/."},

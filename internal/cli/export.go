@@ -50,8 +50,8 @@ func newDiff() *cobra.Command {
 		Short: "List the changes in a workspace or a snapshot, or print them as a patch",
 		Long: `diff lists the paths that were added (A), modified (M), deleted (D) or renamed (R), and the
 directories with changes that you could not read in the mount (!). A directory ends with a
-slash. Names with special characters are quoted. It leaves out .git, and new files that the
-base's .gitignore ignores, and reports how many changes those are.`,
+slash. Names with special characters are quoted. Like git add -A, it leaves out .git and the
+untracked files that the ignore rules exclude. It names what it has left out.`,
 		Example: `  node-mounts diff --workspace ada
   node-mounts diff --workspace ada --since 12 --patch >turn.patch
   node-mounts diff sandbox app --ignored -o json`,
@@ -59,7 +59,7 @@ base's .gitignore ignores, and reports how many changes those are.`,
 	}
 	o.addChangesSource(cmd)
 	cmd.Flags().BoolVar(&o.patch, "patch", false, "print a patch for git apply; on a terminal, control characters are escaped")
-	cmd.Flags().BoolVar(&o.ignored, "ignored", false, "include .git, and what the base's .gitignore ignores")
+	cmd.Flags().BoolVar(&o.ignored, "ignored", false, "include what Git ignores, and .git")
 	o.format.AddFlag(cmd, printer.Text, printer.JSON, printer.YAML)
 	return cmd
 }
@@ -91,35 +91,41 @@ func (o *diffOptions) printChanges(ctx context.Context, op *operation, e client.
 		}
 		fmt.Fprintln(op.out, strings.Join(slices.DeleteFunc(fields, func(field string) bool { return field == "" }), "\t"))
 	}
-	op.printIgnored(diff.Ignored)
+	op.printIgnored(diff.IgnoredPaths)
 	return nil
 }
 
 func (o *diffOptions) printPatch(ctx context.Context, op *operation, e client.Export) error {
 	e.Ignored = o.ignored
-	ignored := 0
-	patch := download(func(w io.Writer) (err error) {
-		ignored, err = e.Patch(ctx, w)
+	e.OnIgnored = op.printIgnored
+	patch := download(func(w io.Writer) error {
+		_, err := e.Patch(ctx, w)
 		return err
 	})
-	if err := patch.print(op); err != nil {
-		return err
-	}
-	op.printIgnored(ignored)
-	return nil
+	return patch.print(op)
 }
 
-func (o *operation) printIgnored(count int) {
-	if count > 0 {
-		fmt.Fprintf(o.errOut, "left out %s in .git or ignored by the base's .gitignore: see --ignored\n", cmdline.Plural(count, "change", "changes"))
+func (o *operation) printIgnored(paths []string) {
+	const maxPrinted = 20
+	if len(paths) == 0 {
+		return
 	}
+	var printed []string
+	for _, path := range paths[:min(len(paths), maxPrinted)] {
+		printed = append(printed, cmdline.QuotePath(path))
+	}
+	if len(paths) > maxPrinted {
+		printed = append(printed, fmt.Sprintf("and %d more", len(paths)-maxPrinted))
+	}
+	fmt.Fprintf(o.errOut, "left out what Git ignores (see --ignored): %s\n", strings.Join(printed, " "))
 }
 
 // exportOptions holds the flags of the export command.
 type exportOptions struct {
 	readOptions
-	path, file string
-	all        bool
+	output outputFile
+	path   string
+	all    bool
 }
 
 func newExport() *cobra.Command {
@@ -138,17 +144,16 @@ omissions. Nothing is written unless the transfer is complete.`,
 	o.addChangesSource(cmd)
 	cmd.Flags().BoolVar(&o.all, "all", false, "include .git and Git's settings and hooks elsewhere, which run the sandbox's code when you use git there")
 	cmd.Flags().StringVar(&o.path, "path", "", "write only the content of this file")
-	cmd.Flags().StringVarP(&o.file, "output", "o", "-", "`file` to write, or - for standard output")
-	completeFilename(cmd, "output")
+	o.output.addFlag(cmd)
 	return cmd
 }
 
 func (o *exportOptions) run(cmd *cobra.Command, args []string) error {
-	switch {
-	case o.path != "" && o.since.selected != nil:
+	if o.path != "" && o.since.selected != nil {
 		return cmdline.Usage(errors.New("--path writes a whole file, and takes no --since"), "")
-	case o.file == "-" && stdoutIsTerminal():
-		return cmdline.Usage(errors.New("the sandbox's files could control your terminal"), "pass -o FILE, or use a pipe")
+	}
+	if err := o.output.check(); err != nil {
+		return err
 	}
 	return o.read(cmd, args, o.export)
 }
@@ -163,8 +168,56 @@ func (o *exportOptions) export(ctx context.Context, op *operation, e client.Expo
 		}
 		return e.Tar(ctx, w, o.all)
 	})
-	if o.file == "-" {
+	return o.output.write(op, content)
+}
+
+// outputFile is the flag --output of a command that writes a tar.
+type outputFile string
+
+func (f *outputFile) addFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVarP((*string)(f), "output", "o", "-", "`file` to write, or - for standard output")
+	completeFilename(cmd, "output")
+}
+
+func (f *outputFile) check() error {
+	if *f == "-" && stdoutIsTerminal() {
+		return cmdline.Usage(errors.New("the sandbox's files could control your terminal"), "pass -o FILE, or use a pipe")
+	}
+	return nil
+}
+
+func (f *outputFile) write(op *operation, content download) error {
+	if *f == "-" {
 		return content.print(op)
 	}
-	return content.save(op, o.file)
+	return content.save(op, string(*f))
+}
+
+func newArchive() *cobra.Command {
+	var o readOptions
+	var output outputFile
+	var ignored bool
+	cmd := &cobra.Command{
+		Use:   "archive " + sourceUsage + " [DIRECTORY]",
+		Short: "Download all files of a workspace or a snapshot",
+		Long: `archive writes the files of the whole mount, or of one directory, as a tar that is safe to unpack
+into an empty directory. Unlike export, it includes unchanged files, and leaves out what Git
+ignores. It never includes .git. Nothing is written unless the transfer is complete.`,
+		Example: `  node-mounts archive --workspace ada -o project.tar
+  node-mounts archive --workspace ada dist --ignored | tar x`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := output.check(); err != nil {
+				return err
+			}
+			dir := strings.Join(args[o.sourceArgs():], "")
+			return o.read(cmd, args, func(ctx context.Context, op *operation, e client.Export) error {
+				e.Ignored, e.OnIgnored = ignored, op.printIgnored
+				return output.write(op, func(w io.Writer) error { return e.Archive(ctx, w, dir) })
+			})
+		},
+	}
+	o.addSource(cmd, 0, 1)
+	output.addFlag(cmd)
+	cmd.Flags().BoolVar(&ignored, "ignored", false, "include what Git ignores")
+	return cmd
 }

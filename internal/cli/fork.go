@@ -126,7 +126,7 @@ from. That replaces the workspace's files, and merges none. They are saved first
 prints the rewind that brings them back. The fork stays until you delete it.
 
 If the workspace's diff or Git refs have changed since the fork, or since the fork's last
-promotion, promote names them and changes nothing. Files that the Git base ignores, and the
+promotion, promote names them and changes nothing. Files that Git ignores, and the
 changes of a root filesystem, do not stop it: it replaces them, and lists them.
 
 A promotion is a rewind, so no process may use the workspace meanwhile: see "node-mounts rewind".`,

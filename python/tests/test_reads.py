@@ -7,6 +7,7 @@ import pty
 import re
 import secrets
 import subprocess
+import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -66,7 +67,7 @@ def test_any_checkpoint_is_read_and_compared(either: Client, workspace: str, tmp
 
     diff = either.diff(workspace=workspace, since=first, user="ada")
     assert diff == [Change("A", HOSTILE), Change("D", "draft"), Change("M", "src/main")]
-    assert (diff.ignored, diff.warning) == (1, None)
+    assert (diff.ignored, diff.ignored_paths, diff.warning) == (1, ("run.log",), None)
     assert Change("A", "run.log") in either.diff(workspace=workspace, ignored=True, user="ada")
 
     assert either.patch(tmp_path / "patch", workspace=workspace, checkpoint=first, user="ada") == PatchSummary(0, None)
@@ -77,6 +78,33 @@ def test_any_checkpoint_is_read_and_compared(either: Client, workspace: str, tmp
 
     either.export(tar := io.BytesIO(), workspace=workspace, checkpoint=first, since=second, user="ada")
     assert b'{"path":"run.log","type":"D"}' in tar.getvalue()
+
+
+def test_an_archive_has_the_unchanged_files_and_no_ignored_ones(either: Client, workspace: str) -> None:
+    def members(path: str = "", ignored: bool = False) -> tuple[list[str], tuple[str, ...]]:
+        summary = either.archive(stream := io.BytesIO(), path, workspace=workspace, ignored=ignored, user="ada")
+        with tarfile.open(fileobj=io.BytesIO(stream.getvalue())) as tar:
+            return [name for name in tar.getnames() if name != HOSTILE], summary.ignored_paths
+
+    assert members() == ([".gitignore", "README", "src", "src/main"], (".git/", "run.log"))
+    assert members("src") == (["src", "src/main"], ())
+    assert "run.log" in members(ignored=True)[0]
+    with pytest.raises(MountError, match="FileNotFound"):
+        members("missing")
+
+
+FILTERED = {".gitattributes": "*.bin filter=lfs\n", "model.bin": "weights", "README": "new\n"}
+
+
+@pytest.mark.parametrize("workspace", [[{"files": FILTERED}]], indirect=True)
+def test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it(either: Client, workspace: str) -> None:
+    with pytest.warns(WorkspaceWarning, match=r'(?s)ResultIncomplete.*"model.bin".*read\(\) or export\(\)'):
+        assert '"model.bin"' in str(either.patch(patch := io.BytesIO(), workspace=workspace, user="ada").warning)
+    assert b"+new" in patch.getvalue()
+    assert b"weights" not in patch.getvalue()
+    assert either.read("model.bin", workspace=workspace, user="ada") == b"weights"
+    either.export(tar := io.BytesIO(), workspace=workspace, user="ada")
+    assert b"weights" in tar.getvalue()
 
 
 @pytest.mark.parametrize("workspace", [[{"files": PULLED}, {"files": PULLED | {"own": ""}}]], indirect=True)

@@ -183,7 +183,7 @@ func onlyItsUserReads(t *testing.T, s service, claim string) {
 	out := s.python(t, `with pytest.warns(UserWarning, match='FilesOmitted.*"device"'):
     mounts.snapshot_workspace("ada", name="best", user="ada")
 import warnings
-warnings.filterwarnings("ignore", "FilesOmitted")
+warnings.filterwarnings("ignore", "FilesOmitted|ResultIncomplete")
 `+codeBlocks(t, exportPage, "python")[0]+fmt.Sprintf(`
 sys.stdout.flush()
 print(tarfile.open("changes.tar").extractfile("old").read())
@@ -193,6 +193,7 @@ for call in [
     lambda: mounts.mount(sandbox, Workspace("stolen", adas), user="bob"),
     lambda: mounts.checkpoints(adas, user="bob"),
     lambda: mounts.read("test.txt", workspace=adas, user="bob"),
+    lambda: mounts.archive(io.BytesIO(), workspace=adas, user="bob"),
     lambda: mounts.diff(workspace=adas, user="bob"),
     lambda: mounts.export(io.BytesIO(), workspace=adas, user="bob"),
     lambda: mounts.export(io.BytesIO(), snapshot=best, user="bob"),

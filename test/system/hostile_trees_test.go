@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -20,7 +21,7 @@ type hostileTree struct {
 	filter filterOutcome
 }
 
-// filterOutcome is what happens to a diff that applies the base's .gitignore files.
+// filterOutcome is what happens to a diff that applies the .gitignore files, which are those of the base.
 type filterOutcome int
 
 const (
@@ -37,6 +38,7 @@ func hostileTrees() []hostileTree {
 		{"wide", ordinary, siblings("", soak.Size(300, 30_000)), filterSucceeds},
 		{"many-links", ordinary, links(soak.Size(100, 5_000)), filterSucceeds},
 		{"long-names", ordinary, nested(strings.Repeat("\xff\n*", 85), soak.Size(20, 2_000)), filterSucceeds},
+		{"git-files", ordinary, gitFiles(soak.Size(3, 200)), filterSucceeds},
 		{"brackets", ignoring("*[" + strings.Repeat("[:", 500_000) + "x]\n"), siblings(strings.Repeat("a", 249), 1), filterIsRefused},
 		{"double-stars", ignoring(strings.Repeat("**/"+strings.Repeat("*/", 120)+"x*\n", 4_000)), nested("d", soak.Size(50, 250)), filterIsRefused},
 		{"many-patterns", ignoring(strings.Repeat("*"+strings.Repeat("?", 60)+"x*\n", 15_000)), siblings(strings.Repeat("a", 249), 250), filterTakesMinutes},
@@ -94,5 +96,31 @@ func links(count int) func(*testing.T, *os.Root) []string {
 			must(t, dir.Symlink(fmt.Sprint("loop", (i+1)%count), fmt.Sprint("loop", i)))
 		}
 		return samples
+	}
+}
+
+// gitFiles fills the workspace's .git, and those of nested repositories, with files that are costly to read.
+func gitFiles(repositories int) func(*testing.T, *os.Root) []string {
+	// Each entry of an index of version 4 repeats the name of the last one.
+	entry := strings.Repeat("\x00", 63)
+	index := "DIRC\x00\x00\x00\x04\xff\xff\xff\xff" + entry + strings.Repeat("n", 100_000) + "\x00" + strings.Repeat(entry+"\x00", 5_000)
+	costly := "*[" + strings.Repeat("[:", 20_000) + "x] text\n"
+	return func(t *testing.T, dir *os.Root) []string {
+		tops := []string{filepath.Dir(dir.Name())}
+		for i := range repositories {
+			tops = append(tops, filepath.Join(dir.Name(), fmt.Sprint(i)))
+		}
+		for i, top := range tops {
+			must(t, os.MkdirAll(top+"/.git/info", 0o755))
+			for name, content := range map[string]string{
+				".git/HEAD": "ref: HEAD", ".git/index": fmt.Sprint(index, i), ".git/config": strings.Repeat("[a]", 100_000),
+				".git/info/exclude": costly, ".git/info/attributes": costly, ".gitattributes": `"" text`,
+			} {
+				must(t, os.WriteFile(filepath.Join(top, name), []byte(content), 0o644))
+			}
+		}
+		must(t, os.Truncate(tops[1]+"/.git/index", 1<<40))
+		writeSample(t, dir, "file")
+		return []string{"file"}
 	}
 }

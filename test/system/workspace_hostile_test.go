@@ -294,6 +294,7 @@ func (w *workspaceWorld) readChanges(filter filterOutcome, added string) {
 	_, err = export.Patch(ctx, io.Discard)
 	must(w.t, err)
 	must(w.t, export.Tar(ctx, io.Discard, false))
+	must(w.t, export.Archive(ctx, io.Discard, ""))
 }
 
 // saveAndRead changes a file, saves it, and reads it from the store. It may run outside the test's goroutine.

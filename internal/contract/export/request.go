@@ -22,7 +22,8 @@ const (
 	Checkpoints Format = "checkpoints" // those that a workspace keeps, oldest first, each a [Checkpoint]
 	Directory   Format = "directory"   // the entries of Options.Path, sorted by name
 	Diff        Format = "diff"
-	File        Format = "file" // the content of Options.Path
+	Archive     Format = "archive" // a tar of all files in Options.Path
+	File        Format = "file"    // the content of Options.Path
 	Patch       Format = "patch"
 	Promotion   Format = "promotion" // one line with the [Overwritten] of a workspace's last rewind request
 	Tar         Format = "tar"
@@ -47,6 +48,8 @@ func optionsOf(format Format) (names []string, isKnown bool) {
 		return nil, true
 	case Directory, File:
 		return []string{optionCheckpoint, optionPath}, true
+	case Archive:
+		return []string{optionCheckpoint, optionPath, optionIgnored}, true
 	case Diff, Patch:
 		return []string{optionCheckpoint, optionSince, optionIgnored}, true
 	case Tar, TarWithGit:
@@ -64,7 +67,7 @@ type Options struct {
 	Since *Selector
 	// Path is relative to the mount.
 	Path string
-	// Ignored includes .git, and what the base's .gitignore files ignore.
+	// Ignored includes what Git ignores. A diff then also includes .git.
 	Ignored bool
 }
 

@@ -41,7 +41,8 @@ func (s *Server) write(r *http.Request, o *v1alpha1.MountExport, frames *frameWr
 	if err != nil {
 		return export.Result{}, s.explain(ctx, read.stored, err)
 	}
-	return export.Result{Message: strings.Join(read.warnings, "; "), Ignored: read.ignored, Upstream: read.upstream}, flushErr
+	read.result.Message = strings.Join(read.warnings, "; ")
+	return read.result, flushErr
 }
 
 // open authorizes a read, and fills in its fields as far as it gets.

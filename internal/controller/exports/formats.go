@@ -37,6 +37,8 @@ func (r *read) encode(ctx context.Context, w io.Writer) error {
 		return r.writeDiff(ctx, w)
 	case export.Patch:
 		return r.writePatch(ctx, w)
+	case export.Archive:
+		return asFileNotFound(r.writeArchive(ctx, w))
 	case export.Tar, export.TarWithGit:
 		return r.writeTar(ctx, w)
 	}
@@ -163,7 +165,7 @@ func (r *read) writeDiff(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	if r.lacksGit() && !r.options.Ignored {
-		r.warnf("no .gitignore was applied, because the Git base is not in the store")
+		r.warnf("the .gitignore files of the Git base were not applied, because that base is not in the store")
 	}
 	summary, err := diff.Changes(ctx, from, to, r.filter(), func(c view.Change) error {
 		_, err := w.Write(c.Line())
@@ -171,16 +173,6 @@ func (r *read) writeDiff(ctx context.Context, w io.Writer) error {
 	})
 	r.summarize(summary)
 	return err
-}
-
-// summarize adds the summary of a diff or a patch to the result.
-func (r *read) summarize(summary diff.Summary) {
-	r.ignored = summary.Git + summary.Ignored
-	if summary.Upstream == "" {
-		return
-	}
-	r.upstream = fmt.Sprintf("the changes in %.200q may include upstream's, from a Git command such as pull, merge or submodule update", summary.Upstream)
-	r.warnf("%s: for a patch that applies upstream, compare with a checkpoint of upstream's files, as docs/guides/use-git.md shows", r.upstream)
 }
 
 func (r *read) writePatch(ctx context.Context, w io.Writer) error {
@@ -202,10 +194,27 @@ func (r *read) writePatch(ctx context.Context, w io.Writer) error {
 	return err
 }
 
+func (r *read) writeArchive(ctx context.Context, w io.Writer) error {
+	files, err := r.content.View(ctx)
+	if err != nil {
+		return err
+	}
+	summary, err := diff.Archive(ctx, w, files, r.options.Path, r.filter())
+	if summary.Omissions > 0 {
+		summary.Problems = append(summary.Problems, tarOmissions(summary.Omissions))
+	}
+	r.summarize(summary)
+	return err
+}
+
+func tarOmissions(count int) string {
+	return fmt.Sprintf("the tar has omissions (%d), which its member %s lists", count, view.ChangesFile)
+}
+
 func (r *read) writeTar(ctx context.Context, w io.Writer) error {
 	omissions, err := r.exportChanges(ctx, w)
 	if omissions > 0 {
-		r.warnf("the tar has omissions (%d), which its member %s lists", omissions, view.ChangesFile)
+		r.warnf("%s", tarOmissions(omissions))
 	}
 	return err
 }

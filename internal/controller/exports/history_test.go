@@ -247,7 +247,7 @@ func (f *fixture) unstoredBase(t *testing.T) {
 	wantReason(t, err, v1alpha1.ReasonExportFailed, "a patch needs the Git base")
 	wantNames(t, e, "", ".git", "new", "run.log", "src")
 	wantDiff(t, e, 1, "A new", "A run.log", "A src/", "A src/main")
-	for _, want := range []string{"lists only the changes", "no .gitignore was applied"} {
+	for _, want := range []string{"lists only the changes", "files of the Git base were not applied"} {
 		if !strings.Contains(warnings.String(), want) {
 			t.Errorf("the warnings %q lack %q", &warnings, want)
 		}
@@ -260,7 +260,7 @@ func (f *fixture) unstoredBase(t *testing.T) {
 }
 
 func formats() []export.Format {
-	return []export.Format{export.Checkpoints, export.Directory, export.File, export.Diff, export.Patch, export.Promotion, export.Tar, export.TarWithGit}
+	return []export.Format{export.Archive, export.Checkpoints, export.Directory, export.File, export.Diff, export.Patch, export.Promotion, export.Tar, export.TarWithGit}
 }
 
 // start sends any request, also one that no client of ours would, and waits for the start of its response.

@@ -24,10 +24,9 @@ type read struct {
 	content, since *checkpoints.Opened
 	releaseMemory  func()
 
-	// These go into the result.
+	// warnings become the Message of result.
 	warnings []string
-	ignored  int
-	upstream string
+	result   export.Result
 }
 
 func (r *read) close() {
@@ -104,7 +103,9 @@ func (r *read) readsHistory() bool {
 }
 
 // readsPath reports whether the request is for one file or directory, and so compares nothing.
-func (r *read) readsPath() bool { return r.format == export.Directory || r.format == export.File }
+func (r *read) readsPath() bool {
+	return r.format == export.Directory || r.format == export.File || r.format == export.Archive
+}
 
 // start returns the checkpoint 0.
 func (r *read) start() (*checkpoints.Opened, error) {
@@ -121,7 +122,7 @@ func (r *read) selectUnsaved(w *v1alpha1.Workspace) (err error) {
 	head := r.bases.Head
 	hasStoredBase := head.Git.Exists() || head.Snapshot.Exists() || head.IsFork()
 	// An empty workspace can be listed, but no empty tar or patch may pass for the work that a Pod has not saved.
-	readsEmptyBase := r.readsPath() && r.base().Kind == grant.KindEmpty
+	readsEmptyBase := r.readsPath() && r.format != export.Archive && r.base().Kind == grant.KindEmpty
 	switch {
 	case w.Status.SavedAt != nil: // the base must not pass for its content
 		return errors.New("it has been saved, but the store has no checkpoint: check its conditions, and repeat the call")

@@ -47,7 +47,11 @@ func FindOverwritten(ctx context.Context, workspace, fork Ref) (found records.Ov
 	if err != nil {
 		return found, err
 	}
-	err = diff.Edits(ctx, from, to, found.Changed.Add, found.Ignored.Add)
+	leftOut, err := diff.Edits(ctx, from, to, found.Changed.Add)
+	for _, name := range leftOut.First {
+		found.Ignored.Add(name)
+	}
+	found.Ignored.More += int64(leftOut.Count - len(leftOut.First))
 	for errors.Unwrap(err) != nil { // the wrappers name the file, and the error is shown in the workspace's status
 		err = errors.Unwrap(err)
 	}

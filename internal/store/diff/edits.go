@@ -11,16 +11,16 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
+	"github.com/datalayer/node-mounts/internal/store/worktree"
 )
 
 // Edits reports what to would lose if it were replaced by a state that descends from from.
 //
 // It calls changed with each path of the default diff, and with each Git ref that has another value, as in
-// ".git/refs/heads/main". It calls ignored with the topmost paths of all that the default diff leaves out.
-func Edits(ctx context.Context, from, to *view.View, changed, ignored func(path string)) error {
+// ".git/refs/heads/main". It returns the topmost paths of all that the default diff leaves out.
+func Edits(ctx context.Context, from, to *view.View, changed func(path string)) (leftOut Paths, _ error) {
 	refs := refComparer{from: from, to: to, changed: changed}
-	lastTop := ""
-	w := walker{findsRenames: true}
+	w := walker{findsRenames: true, indexes: &worktree.Indexes{}}
 	w.emit = func(c change) error {
 		if !c.isInDeletedDir {
 			changed(c.Path)
@@ -28,16 +28,13 @@ func Edits(ctx context.Context, from, to *view.View, changed, ignored func(path 
 		return nil
 	}
 	w.onLeftOut = func(top, name string) error {
-		if top != lastTop {
-			ignored(top)
-		}
-		lastTop = top
 		if path.Base(top) != ".git" { // a repository in an ignored directory is ignored with its refs
 			return nil
 		}
 		return refs.compareFile(ctx, top, name)
 	}
-	return w.run(ctx, from, to, WithoutIgnored)
+	err := w.run(ctx, from, to, WithoutIgnored)
+	return w.leftOut.LeftOut, err
 }
 
 // refFile matches the paths in a .git that store refs. The first group is the directory of a submodule or a worktree.

@@ -10,9 +10,9 @@ import (
 
 func edits(t *testing.T, from, to *view.View) (changed, ignored []string) {
 	t.Helper()
-	check(t, diff.Edits(t.Context(), from, to,
-		func(path string) { changed = append(changed, path) }, func(path string) { ignored = append(ignored, path) }))
-	return changed, ignored
+	leftOut, err := diff.Edits(t.Context(), from, to, func(path string) { changed = append(changed, path) })
+	check(t, err)
+	return changed, leftOut.First
 }
 
 func TestEditsAreTheDefaultDiffAndTheValuesOfRefs(t *testing.T) {
@@ -26,7 +26,7 @@ func TestEditsAreTheDefaultDiffAndTheValuesOfRefs(t *testing.T) {
 		{"", "git gc; cd deps/lib; git gc", "", ".git/"},
 		{pack, "git commit --allow-empty -m a; git reset HEAD~", "", ".git/"},
 		{"", "touch .git/refs/heads/main.lock", "", ".git/"},
-		{"", "mkdir -p build/a cache; touch build/a/b build/c cache/a.log server.log", "", "build/ cache/a.log server.log"},
+		{"", "mkdir -p build/a cache; touch build/a/b build/c cache/a.log server.log", "", "build/ cache/ server.log"},
 		{"", "git init build/dep; cd build/dep; commit a", "", "build/"},
 
 		{"", "echo >first; rm second; mkdir new; touch new/a", "first new/ new/a second", ""},

@@ -5,9 +5,7 @@ import (
 	"bytes"
 	"compress/zlib"
 	"context"
-	"crypto/sha1"
 	"encoding/binary"
-	"encoding/hex"
 	"fmt"
 	"io"
 	"strings"
@@ -15,6 +13,7 @@ import (
 	textdiff "github.com/rogpeppe/go-internal/diff"
 
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
+	"github.com/datalayer/node-mounts/internal/store/worktree"
 )
 
 // This file writes the format of git-diff(1). A bufio.Writer keeps its first error, so most writes here are unchecked.
@@ -37,87 +36,50 @@ func gitMode(n *view.Node) string {
 	return "100644"
 }
 
-// sizeOf returns the bytes that writeContent writes.
-func sizeOf(n *view.Node) int64 {
-	if n == nil {
-		return 0
+// readText returns the content of a blob, unless it is binary or too large to hold.
+func readText(ctx context.Context, b worktree.Blob) (_ []byte, isText bool, _ error) {
+	if b.Size > maxTextBytes {
+		return nil, false, nil
 	}
-	return n.Size + int64(len(n.Target))
-}
-
-// writeContent writes the content of a file, the target of a symlink, or nothing for nil.
-func writeContent(ctx context.Context, w io.Writer, n *view.Node) error {
-	if n == nil {
-		return nil
-	}
-	if isSymlink(n) {
-		_, err := io.WriteString(w, n.Target)
-		return err
-	}
-	return n.Stream(ctx, w)
-}
-
-// blob is one version of a file.
-type blob struct {
-	id     string // Git's object ID, or zeros if the file does not exist
-	isText bool
-	text   []byte
-}
-
-func readBlob(ctx context.Context, n *view.Node) (blob, error) {
-	if n == nil {
-		return blob{id: strings.Repeat("0", 2*sha1.Size), isText: true}, nil
-	}
-	id := sha1.New()
-	fmt.Fprintf(id, "blob %d\x00", sizeOf(n))
-	var text bytes.Buffer
-	var to io.Writer = id
-	isSmall := sizeOf(n) <= maxTextBytes
-	if isSmall {
-		text.Grow(int(sizeOf(n)))
-		to = io.MultiWriter(id, &text)
-	}
-	if err := writeContent(ctx, to, n); err != nil {
-		return blob{}, err
-	}
-	isText := isSmall && bytes.IndexByte(text.Bytes(), 0) < 0
-	return blob{id: hex.EncodeToString(id.Sum(nil)), isText: isText, text: text.Bytes()}, nil
+	text := bytes.NewBuffer(make([]byte, 0, b.Size))
+	err := b.Stream(ctx, text)
+	return text.Bytes(), bytes.IndexByte(text.Bytes(), 0) < 0, err
 }
 
 // writeEdit writes the part of a patch for one path.
 func writeEdit(ctx context.Context, w *bufio.Writer, e edit) error {
 	if e.hasBoth() && isSymlink(e.before) != isSymlink(e.after) { // Git has no change of the type
-		if err := writeEdit(ctx, w, edit{pair: pair{path: e.path, before: e.before}}); err != nil {
+		if err := writeEdit(ctx, w, edit{pair: pair{path: e.path, before: e.before}, oldBlob: e.oldBlob}); err != nil {
 			return err
 		}
-		e.before = nil
+		e.before, e.oldBlob = nil, worktree.Blob{}
 	}
 	if e.changesOnlyMode {
 		writeHeader(w, e.pair)
 		return nil
 	}
-	before, err := readBlob(ctx, e.before)
-	if err != nil {
-		return err
-	}
-	after, err := readBlob(ctx, e.after)
-	if err != nil {
-		return err
-	}
 	keepsMode := e.hasBoth() && gitMode(e.before) == gitMode(e.after)
-	if keepsMode && before.id == after.id { // see the limit of SameContent
+	if keepsMode && e.oldBlob.ID == e.newBlob.ID { // only line endings differ, or SameContent has reached its limit
 		return nil
+	}
+	before, wasText, err := readText(ctx, e.oldBlob)
+	if err != nil {
+		return err
+	}
+	after, isText, err := readText(ctx, e.newBlob)
+	if err != nil {
+		return err
 	}
 	writeHeader(w, e.pair)
 	if keepsMode {
-		fmt.Fprintf(w, "index %s..%s %s\n", before.id, after.id, gitMode(e.after))
+		fmt.Fprintf(w, "index %x..%x %s\n", e.oldBlob.ID, e.newBlob.ID, gitMode(e.after))
 	} else {
-		fmt.Fprintf(w, "index %s..%s\n", before.id, after.id)
+		fmt.Fprintf(w, "index %x..%x\n", e.oldBlob.ID, e.newBlob.ID)
 	}
-	if before.isText && after.isText {
-		return writeText(w, e.pair, before.text, after.text)
+	if wasText && isText {
+		return writeText(w, e.pair, before, after)
 	}
-	return writeBinary(ctx, w, e.after)
+	return writeBinary(ctx, w, e.newBlob)
 }
 
 func writeHeader(w *bufio.Writer, p pair) {
@@ -211,13 +173,13 @@ func writeLines(w *bufio.Writer, prefix string, text []byte) error {
 	return nil
 }
 
-// writeBinary writes the whole new content of a file, which is nil if it was deleted. Git checks the old and the new
+// writeBinary writes the whole new content of a file, which is empty if it was deleted. Git checks the old and the new
 // content against their object IDs.
-func writeBinary(ctx context.Context, w *bufio.Writer, after *view.Node) error {
-	fmt.Fprintf(w, "GIT binary patch\nliteral %d\n", sizeOf(after))
+func writeBinary(ctx context.Context, w *bufio.Writer, after worktree.Blob) error {
+	fmt.Fprintf(w, "GIT binary patch\nliteral %d\n", after.Size)
 	lines := &base85Writer{to: w}
 	compressed := zlib.NewWriter(lines)
-	if err := writeContent(ctx, compressed, after); err != nil {
+	if err := after.Stream(ctx, compressed); err != nil {
 		return err
 	}
 	if err := compressed.Close(); err != nil {

@@ -3,9 +3,6 @@ package diff_test
 import (
 	"errors"
 	"fmt"
-	"maps"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 
@@ -14,10 +11,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
-func TestTheFilterLeavesOutWhatTheBaseIgnoresButNoFileOfTheBase(t *testing.T) {
+func TestWithoutAnIndexTheFilesOfTheBaseAreTracked(t *testing.T) {
 	inBase := files{
 		".git/index": "", ".gitignore": "*.pyc\nbuild/\nnode_modules\n", "build/tracked": "", "src/.gitignore": "!keep.pyc\n/local\n",
 		"src/tracked.pyc": "", "lib/.gitignore": "-> ../rules", "rules": "*\n",
@@ -25,98 +21,70 @@ func TestTheFilterLeavesOutWhatTheBaseIgnoresButNoFileOfTheBase(t *testing.T) {
 	base := save(t, inBase.create(t))
 	upper := files{
 		".git/index": "new", ".git/objects/a": "", "sub/.git": "", "node_modules/a/b": "", "src/__pycache__/a.pyc": "", "build/out": "", "src/local": "",
-		".gitignore": "*\n", "new/.gitignore": "*\n", "new/work": "", "empty/": "", "local": "", "lib/f": "",
+		"new/.gitignore": "*\n", "new/work": "", "empty/": "", "local": "", "lib/f": "",
 		"build/tracked": "new", "src/tracked.pyc": "new", "src/keep.pyc": "",
 	}
 	v := openView(t, upper.create(t), &base)
 	got, summary := changes(t, v.Base(), v, diff.WithoutIgnored)
-	wantLines(t, got, "M .gitignore", "M build/tracked", "A empty/", "A lib/f", "A local", "A new/", "A new/.gitignore", "A new/work", "A src/keep.pyc", "M src/tracked.pyc")
-	if summary != (diff.Summary{Git: 3, Ignored: 4}) {
-		t.Errorf("the summary is %+v", summary)
-	}
+	wantLines(t, got, "M build/tracked", "A empty/", "A lib/f", "A local", "A src/keep.pyc", "M src/tracked.pyc")
+	want := diff.Summary{Git: 3, Ignored: 6, LeftOut: paths(".git/", "build/out", "new/", "node_modules/", "src/__pycache__/", "src/local", "sub/")}
+	wantSummary(t, summary, want)
 	got, _ = changes(t, v, v.Base(), diff.WithoutIgnored)
-	wantLines(t, got, "M .gitignore", "M build/tracked", "D empty/", "D lib/f", "D local", "D new/", "D src/keep.pyc", "M src/tracked.pyc")
-	if all, summary := changes(t, v.Base(), v, diff.Everything); len(all) != 22 || summary != (diff.Summary{}) {
-		t.Errorf("without a filter, the changes are %q with %+v", all, summary)
+	wantLines(t, got, "M build/tracked", "D empty/", "D lib/f", "D local", "D src/keep.pyc", "M src/tracked.pyc")
+	all, summary := changes(t, v.Base(), v, diff.Everything)
+	if len(all) != 21 {
+		t.Errorf("without a filter, the changes are %q", all)
 	}
-	if _, summary := patch(t, v.Base(), v, diff.WithoutIgnored); summary != (diff.Summary{Git: 3, Ignored: 4, Omissions: 1}) {
-		t.Errorf("the summary of the patch is %+v", summary)
-	}
+	wantSummary(t, summary, diff.Summary{})
+	_, summary = patch(t, v.Base(), v, diff.WithoutIgnored)
+	want.Omissions = 1
+	wantSummary(t, summary, want)
 
 	v = openView(t, upper.create(t), nil)
-	if _, summary := changes(t, v.Base(), v, diff.WithoutIgnored); summary != (diff.Summary{Git: 3}) {
-		t.Errorf("without a base, the summary is %+v", summary)
-	}
+	_, summary = changes(t, v.Base(), v, diff.WithoutIgnored)
+	wantSummary(t, summary, diff.Summary{Git: 3, Ignored: 2, LeftOut: paths(".git/", "new/", "sub/")})
 }
 
-func TestFilesOfTheBaseAreNotLeftOutAfterTheirDirectoryWasRenamed(t *testing.T) {
-	inBase := files{".gitignore": "*.log\nbuild/\n", "old/tracked.log": "1", "src/main": "2", "gone/tracked.log": "3"}
-	dir := inBase.create(t)
-	base := save(t, dir)
-	upper := files{"new/untracked.log": "", "build/untracked": ""}.create(t)
+func TestADirectoryThatIsRenamedToAnIgnoredNameIsDeletedAndNamed(t *testing.T) {
+	inBase := files{".gitignore": "build/\n", "old/f": "1", "src/main": "2"}
+	base := save(t, inBase.create(t))
+	upper := files{"new/": "", "build/": ""}.create(t)
 	for name, source := range map[string]string{"new": "old", "build": "src"} {
 		check(t, unix.Setxattr(upper+"/"+name, "trusted.overlay.redirect", []byte(source), 0))
-	}
-	for _, name := range []string{"old", "src", "gone"} {
-		check(t, unix.Mknod(upper+"/"+name, unix.S_IFCHR, 0))
+		check(t, unix.Mknod(upper+"/"+source, unix.S_IFCHR, 0))
 	}
 	v := openView(t, upper, &base)
-	got, _ := changes(t, v.Base(), v, diff.WithoutIgnored)
-	wantLines(t, got, "A build/", "A build/main", "D gone/", "R new/ old/", "D src/")
-	text, _ := patch(t, v.Base(), v, diff.WithoutIgnored)
-	git(t, dir, text, "apply")
-	wantFiles(t, readFiles(t, dir), files{".gitignore": inBase[".gitignore"], "new/tracked.log": "1", "build/main": "2"})
+	got, summary := changes(t, v.Base(), v, diff.WithoutIgnored)
+	wantLines(t, got, "R new/ old/", "D src/")
+	wantLines(t, summary.LeftOut.First, "build/")
 }
 
-//soak:also saves
-func TestTheFilterAgreesWithGitStatus(t *testing.T) {
-	patterns := []string{"a", "b/", "/a", "*.x", "!*.x", "!a", "!b/", "a/b", "**/b/1.x", "a/**", "*", "!*/", "[12].*", "?.y", "b/*/", "# a", "a ", `\!`, "1.x\r"}
-	for seed := range soak.Size(uint64(10), 1000) {
-		random := rand.New(rand.NewPCG(seed, 0))
-		pick := func(from ...string) string { return from[random.IntN(len(from))] }
-		randomDir := func() string { return pick("", "a/", "b/") + pick("", "a/", "b/") + pick("", "c/") }
-		inBase, upper := files{}, files{}
-		for range 5 {
-			inBase[pick("", randomDir())+".gitignore"] += pick(patterns...) + "\n"
-			inBase[randomDir()+pick("1.x", "2.y")] = "base"
-		}
-		for range 30 {
-			upper[randomDir()+pick("1.x", "2.y", "3.x", "!")] = "changed"
-		}
-		dir := inBase.create(t)
-		base := save(t, dir)
-		gitDir := "--git-dir=" + t.TempDir()
-		git(t, dir, "", gitDir, "--work-tree=.", "init", "--template=")
-		git(t, dir, "", gitDir, "add", "--force", ".")
-		merged := maps.Clone(inBase)
-		maps.Copy(merged, upper)
-		var want []string
-		for line := range strings.Lines(git(t, merged.create(t), "", gitDir, "--work-tree=.", "status", "--porcelain", "--untracked-files=all")) {
-			if letter := map[string]string{"AM": "M", "??": "A"}[line[:2]]; letter != "" {
-				want = append(want, letter+strings.TrimSuffix(line[2:], "\n"))
-			}
-		}
-
-		v := openView(t, upper.create(t), &base)
-		got, summary := changes(t, v.Base(), v, diff.WithoutIgnored)
-		got = slices.DeleteFunc(got, func(line string) bool { return strings.HasSuffix(line, "/") })
-		slices.Sort(got)
-		slices.Sort(want)
-		if !slices.Equal(got, want) || summary.Ignored != len(upper)-len(want) {
-			t.Fatalf("seed %d: with the base %q, got %+v and\n%q\nwant\n%q", seed, inBase, summary, got, want)
-		}
+func TestOnlyTheFirstIgnoredPathsAreListed(t *testing.T) {
+	many := files{".gitignore": "*.log"}
+	for i := range 1001 {
+		many[fmt.Sprint(i, ".log")] = ""
+	}
+	v := openView(t, many.create(t), nil)
+	if _, summary := changes(t, v.Base(), v, diff.WithoutIgnored); len(summary.LeftOut.First) != 1000 || summary.LeftOut.Count != 1001 {
+		t.Errorf("%d of %d paths are listed", len(summary.LeftOut.First), summary.LeftOut.Count)
 	}
 }
 
-func TestTooManyRulesAreRefusedWithTheWayOut(t *testing.T) {
+func TestCostlyRulesGiveWayToThoseOfTheBaseAndTheseAreRefused(t *testing.T) {
 	for _, rules := range []string{strings.Repeat("a\n", 30_000), strings.Repeat("a", 2<<20), "*[" + strings.Repeat("[:", 20_000) + "x]"} {
-		base := save(t, files{".gitignore": rules}.create(t))
-		v := openView(t, files{"new": ""}.create(t), &base)
+		base := save(t, files{".gitignore": "*.log"}.create(t))
+		v := openView(t, files{".gitignore": rules, "new": "", "a.log": ""}.create(t), &base)
+		got, summary := changes(t, v.Base(), v, diff.WithoutIgnored)
+		wantLines(t, got, "M .gitignore", "A new")
+		wantProblem(t, summary, "too complex rules, so only the rules of the Git base")
+
+		base = save(t, files{".gitignore": rules}.create(t))
+		v = openView(t, files{"new": ""}.create(t), &base)
 		_, err := diff.Changes(t.Context(), v.Base(), v, diff.WithoutIgnored, func(view.Change) error { return nil })
 		if !errors.Is(err, layer.ErrTooLarge) || !strings.Contains(fmt.Sprint(err), "include the ignored files") {
 			t.Errorf("%d bytes of rules give %v", len(rules), err)
 		}
-		got, _ := changes(t, v.Base(), v, diff.Everything)
+		got, _ = changes(t, v.Base(), v, diff.Everything)
 		wantLines(t, got, "A new")
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/store/diff"
@@ -102,6 +104,61 @@ func openView(t *testing.T, upper string, base *layer.Tree) *view.View {
 	return v
 }
 
+// upperOf returns the upper directory that turns lower into merged, as overlayfs would without renames.
+func upperOf(t *testing.T, lower, merged string) string {
+	t.Helper()
+	upper := t.TempDir()
+	var compare func(dir string)
+	compare = func(dir string) {
+		names := map[string]bool{}
+		for _, root := range []string{lower, merged} {
+			entries, _ := os.ReadDir(root + dir)
+			for _, e := range entries {
+				names[dir+e.Name()] = true
+			}
+		}
+		for name := range names {
+			before, after := stateOf(lower+name), stateOf(merged+name)
+			if before != after {
+				check(t, os.MkdirAll(upper+dir, 0o755))
+			}
+			switch {
+			case after.mode.IsDir() && before.mode.IsDir():
+				compare(name + "/")
+			case before == after:
+			case after == state{}:
+				check(t, unix.Mknod(upper+name, unix.S_IFCHR, 0))
+			case after.mode.IsDir():
+				check(t, exec.Command("cp", "-a", merged+name, upper+name).Run())
+			case after.mode.IsRegular():
+				check(t, os.WriteFile(upper+name, []byte(after.content), after.mode))
+			default:
+				check(t, os.Symlink(after.content, upper+name))
+			}
+		}
+	}
+	compare("/")
+	return upper
+}
+
+type state struct {
+	mode    fs.FileMode
+	content string
+}
+
+// stateOf returns the zero value for a path that does not exist.
+func stateOf(path string) state {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return state{}
+	}
+	if target, err := os.Readlink(path); err == nil {
+		return state{info.Mode(), target}
+	}
+	content, _ := os.ReadFile(path)
+	return state{info.Mode(), string(content)}
+}
+
 func changes(t *testing.T, from, to *view.View, f diff.Filter) (lines []string, _ diff.Summary) {
 	t.Helper()
 	summary, err := diff.Changes(t.Context(), from, to, f, func(c view.Change) error {
@@ -111,6 +168,15 @@ func changes(t *testing.T, from, to *view.View, f diff.Filter) (lines []string, 
 	check(t, err)
 	return lines, summary
 }
+
+func wantSummary(t *testing.T, got, want diff.Summary) {
+	t.Helper()
+	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {
+		t.Errorf("the summary is\n%+v\nwant\n%+v", got, want)
+	}
+}
+
+func paths(all ...string) diff.Paths { return diff.Paths{First: all, Count: len(all)} }
 
 func patch(t *testing.T, from, to *view.View, f diff.Filter) (string, diff.Summary) {
 	t.Helper()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
+	"github.com/datalayer/node-mounts/internal/store/worktree"
 )
 
 // The reasons for the omissions that only a patch has.
@@ -20,6 +21,8 @@ const (
 	Permissions    layer.Reason = "a patch has no permissions but whether a file is executable"
 	TooLarge       layer.Reason = "it has more than 100 MiB"
 	Obstructed     layer.Reason = "something that the patch does not delete is in its place"
+	Converted      layer.Reason = "Git converts its content, as for a filter such as Git LFS"
+	Gitlink        layer.Reason = "it is a submodule or another Git repository"
 )
 
 const (
@@ -30,22 +33,24 @@ const (
 	maxTableBytes = 12 << 20
 )
 
-// Patch writes a patch with which `git apply` turns the files of from into those of to. It verifies all content before
-// it writes anything. Its last lines list the omissions, each as "# " and a [view.Change.Line].
+// Patch writes a patch with which `git apply` turns the files of from into those of to, each as Git would store it. It
+// verifies all content before it writes anything. Its last lines list the omissions, each as "# " and a
+// [view.Change.Line].
 //
 // Whoever applies it may have push credentials. So with any filter it omits what [view.Export] does by default: Git's
 // own files, unsafe names, and symlinks that may lead outside.
 func Patch(ctx context.Context, w io.Writer, from, to *view.View, f Filter) (Summary, error) {
 	// The first walk finds the symlinks, and fails if the second would.
 	symlinks := map[string]int{}
-	rehearsal := &patcher{symlinks: symlinks, kept: map[string]bool{}}
-	rehearsal.accept = rehearsal.verify
+	indexes := &worktree.Indexes{}
+	rehearsal := &patcher{walker: walker{indexes: indexes}, symlinks: symlinks, kept: map[string]bool{}}
+	rehearsal.accept = rehearsal.measure
 	if _, err := rehearsal.walk(ctx, from, to, f); err != nil {
 		return Summary{}, err
 	}
 
 	out := bufio.NewWriter(w)
-	p := &patcher{symlinks: symlinks, kept: map[string]bool{}, out: out}
+	p := &patcher{walker: walker{indexes: indexes}, symlinks: symlinks, kept: map[string]bool{}, out: out}
 	p.accept = p.write
 	summary, err := p.walk(ctx, from, to, f)
 	if err != nil {
@@ -54,7 +59,7 @@ func Patch(ctx context.Context, w io.Writer, from, to *view.View, f Filter) (Sum
 	if err := p.finish(ctx); err != nil {
 		return Summary{}, err
 	}
-	summary.Omissions = p.omissions
+	summary.Omissions, summary.Missing = p.omissions, p.missing
 	return summary, out.Flush()
 }
 
@@ -63,7 +68,7 @@ type patcher struct {
 	// accept is called for each file or symlink whose change the patch can have.
 	accept func(context.Context, edit) error
 	out    *bufio.Writer // nil in the first walk
-	views  *view.Comparison
+	walker walker
 
 	// kept has the paths that remain because their change was omitted. A directory that leads to one is there with a
 	// trailing slash.
@@ -76,6 +81,7 @@ type patcher struct {
 	notes                    []byte // the lines of the omissions
 	lastNoted                string // the path in the last of them
 	omissions                int
+	missing                  Paths
 	contentBytes, tableBytes int64
 }
 
@@ -83,16 +89,15 @@ type patcher struct {
 type edit struct {
 	pair
 	changesOnlyMode bool
+	// oldBlob and newBlob are set unless changesOnlyMode is.
+	oldBlob, newBlob worktree.Blob
 }
 
 func (p *patcher) walk(ctx context.Context, from, to *view.View, f Filter) (Summary, error) {
-	var w walker
-	w.emit = func(c change) error {
-		p.views = w.views
-		return p.add(ctx, c)
-	}
-	err := w.run(ctx, from, to, f)
-	return w.summary(), err
+	p.walker.comparesBlobs = true
+	p.walker.emit = func(c change) error { return p.add(ctx, c) }
+	err := p.walker.run(ctx, from, to, f)
+	return p.walker.summary(), err
 }
 
 func (p *patcher) add(ctx context.Context, c change) error {
@@ -104,13 +109,19 @@ func (p *patcher) add(ctx context.Context, c change) error {
 	}
 	e := edit{pair: c.pair}
 	if c.hasBoth() {
-		isSame, err := p.views.SameContent(ctx, c.before, c.after)
+		isSame, err := p.walker.views.SameContent(ctx, c.before, c.after)
+		if isSame && err == nil {
+			isSame, err = p.walker.hasSameBlob(ctx, c.pair)
+		}
 		if err != nil {
 			return err
 		}
 		e.changesOnlyMode = isSame
 	}
 	why, err := p.refusal(ctx, e)
+	if why == "" && err == nil && !e.changesOnlyMode {
+		why, err = p.readBlobs(ctx, &e)
+	}
 	if err != nil {
 		return err
 	}
@@ -118,6 +129,18 @@ func (p *patcher) add(ctx context.Context, c change) error {
 		return p.omit(c.pair, view.Change{Path: c.Path, Reason: why})
 	}
 	return p.accept(ctx, e)
+}
+
+// readBlobs verifies both versions of a file. It returns a reason if Git would store content that is unknown.
+func (p *patcher) readBlobs(ctx context.Context, e *edit) (_ layer.Reason, err error) {
+	e.newBlob, err = p.walker.trees.to.Blob(ctx, e.after)
+	if err == nil {
+		e.oldBlob, err = p.walker.trees.from.Blob(ctx, e.before)
+	}
+	if errors.Is(err, worktree.ErrConverted) {
+		return Converted, nil
+	}
+	return "", err
 }
 
 // addDir notes a change of a directory that does not follow from those of its files.
@@ -170,9 +193,9 @@ func (p *patcher) refusal(ctx context.Context, e edit) (layer.Reason, error) {
 	return e.after.Refusal(ctx)
 }
 
-// countContent counts a file that is about to be read.
+// countContent counts a file that is read.
 func (p *patcher) countContent(n *view.Node) error {
-	p.contentBytes += sizeOf(n)
+	p.contentBytes += n.Size + int64(len(n.Target))
 	if p.contentBytes > maxPatchBytes {
 		return fmt.Errorf("%w for a patch: at %.100q, their files have more than %d MiB", layer.ErrTooLarge, n.Path, maxPatchBytes>>20)
 	}
@@ -242,6 +265,9 @@ func (p *patcher) note(c view.Change) error {
 	c.Type = view.Omission
 	line := c.Line()
 	p.omissions++
+	if c.Reason != EmptyDirectory && c.Reason != Permissions && c.Reason != layer.SpecialFile && c.Reason != layer.GitDirectory {
+		p.missing.add(c.Path)
+	}
 	p.lastNoted = c.Path
 	p.notes = append(p.notes, "# "...)
 	p.notes = append(p.notes, line...)
@@ -260,8 +286,8 @@ func (p *patcher) takeMemory(bytes int) error {
 
 func isSymlink(n *view.Node) bool { return n != nil && n.Mode.Type() == fs.ModeSymlink }
 
-// verify is the first walk's accept.
-func (p *patcher) verify(ctx context.Context, e edit) error {
+// measure is the first walk's accept.
+func (p *patcher) measure(_ context.Context, e edit) error {
 	const headerBytes, pathsInHeader, nodeBytes = 128, 8, 700
 	p.contentBytes += int64(headerBytes + pathsInHeader*len(e.path))
 	if e.changesOnlyMode {
@@ -269,9 +295,6 @@ func (p *patcher) verify(ctx context.Context, e edit) error {
 	}
 	for _, n := range e.nodes() {
 		if err := p.countContent(n); err != nil {
-			return err
-		}
-		if err := writeContent(ctx, io.Discard, n); err != nil {
 			return err
 		}
 	}

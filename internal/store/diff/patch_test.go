@@ -38,7 +38,7 @@ func wantRoundTrip(t *testing.T, a, b files) {
 	git(t, dir, "", gitDir, "add", ".")
 	for i, want := range []files{b, a} {
 		text, summary := patch(t, views[i], views[1-i], diff.WithoutIgnored)
-		if summary != (diff.Summary{}) {
+		if summary.Omissions+summary.LeftOut.Count > 0 {
 			t.Fatalf("the patch leaves out %+v: %q", summary, omissions(t, text))
 		}
 		git(t, dir, text, gitDir, "apply", "--index")

@@ -106,7 +106,7 @@ func (u *gitReader) read(ctx context.Context, v *view.View, name string) string 
 }
 
 func (u *gitReader) copyFile(ctx context.Context, to *strings.Builder, v *view.View, name string) error {
-	u.bytesRead += lookupBytes * depthOf(name)
+	u.bytesRead += lookupBytes * int64(1+strings.Count(name, "/"))
 	if u.bytesRead > maxGitBytes {
 		return layer.ErrTooLarge
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,7 +24,7 @@ func shell(t *testing.T, dir, script string) {
 	t.Helper()
 	cmd := exec.Command("sh", "-ec", `commit() { pwd >"$1"; git add "$1"; git commit -m "$1"; }; `+script)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "GIT_CONFIG_GLOBAL=/dev/null", "GIT_TEMPLATE_DIR=", "GIT_ALLOW_PROTOCOL=file", "GIT_EDITOR=true",
+	cmd.Env = append(os.Environ(), "GIT_CONFIG_GLOBAL=/dev/null", "XDG_CONFIG_HOME=/dev/null", "GIT_TEMPLATE_DIR=", "GIT_ALLOW_PROTOCOL=file", "GIT_EDITOR=true",
 		"GIT_AUTHOR_NAME=Ada", "GIT_COMMITTER_NAME=Ada", "EMAIL=ada@example.org")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", script, err, out)
@@ -34,7 +35,8 @@ func wantUpstream(t *testing.T, from, to *view.View, want string) {
 	t.Helper()
 	_, ofDiff := changes(t, from, to, diff.WithoutIgnored)
 	_, ofPatch := patch(t, from, to, diff.WithoutIgnored)
-	if ofDiff.Upstream != want || ofPatch.Upstream != want {
+	isOmitted := slices.Contains(ofPatch.Missing.First, want) && ofPatch.Upstream == ""
+	if ofDiff.Upstream != want || ofPatch.Upstream != want && !isOmitted {
 		t.Errorf("the diff reports other commits in %q, and the patch in %q, want %q", ofDiff.Upstream, ofPatch.Upstream, want)
 	}
 }

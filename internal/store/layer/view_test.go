@@ -79,7 +79,11 @@ func readViews(t *testing.T, c layer.Content, other layer.Tree) error {
 		_, changesErr := compareViews(t, from, to)
 		_, patchErr := viewdiff.Patch(ctx, io.Discard, from, to, viewdiff.WithoutIgnored)
 		_, exportErr := view.ExportSince(ctx, io.Discard, from, to, false)
-		wantOnlyRefusals(t, map[string]error{"changes": changesErr, "patch": patchErr, "export since": exportErr})
+		_, archiveErr := viewdiff.Archive(ctx, io.Discard, from, "", viewdiff.WithoutIgnored)
+		if errors.Is(archiveErr, fs.ErrNotExist) { // the owner cannot read the root
+			archiveErr = nil
+		}
+		wantOnlyRefusals(t, map[string]error{"archive": archiveErr, "changes": changesErr, "patch": patchErr, "export since": exportErr})
 		return nil
 	}
 	return sinceBase(t, c, func(base, v *view.View) error {
@@ -249,6 +253,11 @@ func TestAComparisonOnAnImageSaysWhatItCannotKnow(t *testing.T) {
 	if _, err := view.ExportSince(t.Context(), io.Discard, saved, saved.Base(), false); !errors.Is(err, view.ErrNotStored) {
 		t.Errorf("a tar with files of the image returned %v", err)
 	}
+	for _, dir := range []string{"", "renamed"} {
+		if _, err := viewdiff.Archive(t.Context(), io.Discard, saved, dir, viewdiff.WithoutIgnored); !errors.Is(err, view.ErrNotStored) {
+			t.Errorf("an archive of %q with files of the image returned %v", dir, err)
+		}
+	}
 }
 
 func TestAComparisonShowsNothingThatTheOwnerCouldNotRead(t *testing.T) {
@@ -275,6 +284,9 @@ func TestAComparisonShowsNothingThatTheOwnerCouldNotRead(t *testing.T) {
 		_, err := viewdiff.Patch(t.Context(), &all, from, to, viewdiff.Everything)
 		check(t, err)
 		if _, err := view.ExportSince(t.Context(), &all, from, to, false); !to.LacksBase() {
+			check(t, err)
+		}
+		if _, err := viewdiff.Archive(t.Context(), &all, to, "", viewdiff.WithoutIgnored); !to.LacksBase() {
 			check(t, err)
 		}
 		if strings.Contains(all.String(), "secret") {

@@ -45,6 +45,7 @@ from ._names import expand_name
 from ._object_names import ObjectName, object_name
 from ._sync import Client, Mounted
 from ._types import (
+    ArchiveSummary,
     Change,
     Checkpoint,
     Claim,
@@ -70,6 +71,7 @@ from ._types import (
 __all__ = [
     "NFS",
     "ApiError",
+    "ArchiveSummary",
     "Bridge",
     "Bucket",
     "Change",

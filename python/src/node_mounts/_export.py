@@ -22,7 +22,7 @@ from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error, warn
 from ._object_names import Names, object_name
 from ._scope import find_access, split_name
-from ._types import Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
+from ._types import ArchiveSummary, Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
 
 # How long the controller may be absent, and how long it may be busy or unreachable.
 START_TIMEOUT = 30
@@ -76,20 +76,27 @@ class Export:
         return bytes(content)
 
     async def diff(self, *, ignored: bool) -> Diff:
-        lines, result = await self._download_lines("diff", {"ignored": "true"} if ignored else {})
+        lines, result = await self._download_lines("diff", _ignored_option(ignored))
         changes = [Change(c["type"], _text(c, "path"), _text(c, "from") or None, c.get("reason")) for c in lines]
-        self._warn_of_upstream(result)
-        return Diff(changes, result.get("ignored", 0), result.get("message"))
+        self._warn(result)
+        return Diff(changes, result.get("ignored", 0), result.get("message"), _ignored_paths(result))
 
     async def patch(self, to: Output, *, ignored: bool) -> PatchSummary:
-        result = await self._download_to(to, "patch", {"ignored": "true"} if ignored else {})
-        self._warn_of_upstream(result)
-        return PatchSummary(result.get("ignored", 0), result.get("message"))
+        result = await self._download_to(to, "patch", _ignored_option(ignored))
+        self._warn(result)
+        return PatchSummary(result.get("ignored", 0), result.get("message"), _ignored_paths(result))
 
-    def _warn_of_upstream(self, result: Json) -> None:
+    async def archive(self, to: Output, path: str, *, ignored: bool) -> ArchiveSummary:
+        result = await self._download_to(to, "archive", _path_option(path) | _ignored_option(ignored))
+        self._warn(result)
+        return ArchiveSummary(_ignored_paths(result), result.get("message"))
+
+    def _warn(self, result: Json) -> None:
+        _, name, _ = self._source()
         if message := result.get("upstream"):
-            _, name, _ = self._source()
             warn(mount_error("UpstreamChanges", f"{name}: {message}"))
+        if message := result.get("incomplete"):
+            warn(mount_error("ResultIncomplete", f"{name}: {message}"))
 
     async def write(self, to: Output, path: str | None, git: bool) -> str | None:
         if path is None:
@@ -236,6 +243,14 @@ class Export:
 
 def _path_option(path: str) -> Options:
     return {"path": os.fspath(path).encode(errors="surrogateescape")}
+
+
+def _ignored_option(ignored: bool) -> Options:
+    return {"ignored": "true"} if ignored else {}
+
+
+def _ignored_paths(result: Json) -> tuple[str, ...]:
+    return tuple(base64.b64decode(path).decode(errors="surrogateescape") for path in result.get("ignoredPaths", ()))
 
 
 def _parse_entry(fields: Json) -> Entry:

@@ -18,6 +18,7 @@ from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
 from ._types import (
+    ArchiveSummary,
     Checkpoint,
     Copy,
     Destination,
@@ -415,7 +416,8 @@ class Client:
         `save_workspace` first. `since` is the checkpoint to compare with. It defaults to the base commit or image, or
         for a fork to the state that was forked.
 
-        Unless `ignored` is true, the result omits `.git` and new files that the base's `.gitignore` excludes.
+        Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores, and names them in
+        `ignored_paths`.
         """
         return run_blocking(
             self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored)
@@ -440,6 +442,26 @@ class Client:
         """
         export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
         return run_blocking(export.patch(to, ignored=ignored))
+
+    def archive(
+        self,
+        to: Output,
+        path: str = "",
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        ignored: bool = False,
+        user: str | None = None,
+        timeout: float = 1800,
+    ) -> ArchiveSummary:
+        """Writes all files of a snapshot or a workspace as a tar, or those of the directory `path`.
+
+        The members keep their paths in the mount. Unless `ignored` is true, the tar omits the files that Git ignores.
+        It never includes `.git`. `patch` describes `to`, and `listdir` describes `checkpoint`.
+        """
+        export = self._call(timeout).export(snapshot, workspace, user, checkpoint)
+        return run_blocking(export.archive(to, path, ignored=ignored))
 
     def export(
         self,

@@ -148,11 +148,20 @@ class Diff(list[Change]):
     """The number of further changes that `ignored=True` would add."""
     warning: str | None
     """A human-readable warning, for example that the Pod may contain newer changes."""
+    ignored_paths: tuple[str, ...]
+    """The topmost paths of the ignored changes, such as "node_modules/". They are untrusted."""
 
-    def __init__(self, changes: Iterable[Change] = (), ignored: int = 0, warning: str | None = None) -> None:
+    def __init__(
+        self,
+        changes: Iterable[Change] = (),
+        ignored: int = 0,
+        warning: str | None = None,
+        ignored_paths: tuple[str, ...] = (),
+    ) -> None:
         super().__init__(changes)
         self.ignored = ignored
         self.warning = warning
+        self.ignored_paths = ignored_paths
 
 
 @dataclass(frozen=True)
@@ -163,6 +172,18 @@ class PatchSummary:
     """The number of further changes that `ignored=True` would add."""
     warning: str | None
     """A human-readable warning, for example that the patch omits a change that Git cannot apply."""
+    ignored_paths: tuple[str, ...] = ()
+    """The topmost paths of the ignored changes, such as "node_modules/". They are untrusted."""
+
+
+@dataclass(frozen=True)
+class ArchiveSummary:
+    """Describes the files that were left out of an archive."""
+
+    ignored_paths: tuple[str, ...]
+    """The topmost paths of what Git ignores, such as "node_modules/". They are untrusted."""
+    warning: str | None
+    """A human-readable warning, for example that the archive omits an unsafe symlink."""
 
 
 @dataclass(frozen=True)

@@ -15,6 +15,7 @@ from ._mounts import Mount
 from ._operations import Operations, Result, note_failed_unmount
 from ._scope import Scope, default_namespace
 from ._types import (
+    ArchiveSummary,
     Checkpoint,
     Copy,
     Destination,
@@ -359,6 +360,25 @@ class AsyncClient:
         """
         export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
         return await export.patch(to, ignored=ignored)
+
+    async def archive(
+        self,
+        to: Output,
+        path: str = "",
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        ignored: bool = False,
+        user: str | None = None,
+        timeout: float = 1800,
+    ) -> ArchiveSummary:
+        """Writes all files of a snapshot or a workspace as a tar, or those of the directory `path`.
+
+        See `Client.archive` for details.
+        """
+        export = self._call(timeout).export(snapshot, workspace, user, checkpoint)
+        return await export.archive(to, path, ignored=ignored)
 
     async def export(
         self,

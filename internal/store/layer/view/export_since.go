@@ -18,9 +18,27 @@ func ExportSince(ctx context.Context, w io.Writer, from, to *View, withGit bool)
 		if err != nil {
 			return err
 		}
-		return difference{views, next}.addDir(ctx, "", from.Root(), to.Root())
+		return difference{views: views, next: next}.addDir(ctx, "", from.Root(), to.Root())
 	}
 	return export(w, &walker{entries: entries, owner: grant.Owner{UID: differenceUID}, tables: format.ExportBudget}, withGit)
+}
+
+// Selector reports whether a node belongs in an export. A directory that does not is not entered.
+type Selector func(*Node) (bool, error)
+
+// ExportTree writes a tar of the selected files of v, under the safety rules of [Export]. It calls start before each of
+// its walks. It exports only stored files: see [Node.IsPartial].
+//
+// Errors: also those of start and of the Selector.
+func ExportTree(ctx context.Context, w io.Writer, v *View, start func() (Selector, error)) (omissions int, err error) {
+	entries := func(next format.Sink) error {
+		selects, err := start()
+		if err != nil {
+			return err
+		}
+		return difference{views: &Comparison{from: v, to: v}, next: next, selects: selects}.addDir(ctx, "", nil, v.Root())
+	}
+	return export(w, &walker{entries: entries, owner: grant.Owner{UID: differenceUID}, tables: format.ExportBudget}, false)
 }
 
 // differenceUID owns all entries of a difference, so that their modes alone say which are readable. It is not root.
@@ -30,10 +48,17 @@ const differenceUID = 1
 type difference struct {
 	views *Comparison
 	next  format.Sink
+	// selects is nil, unless the earlier view is empty.
+	selects Selector
 }
 
 // add passes on the entries for one path. One of the nodes may be nil.
 func (d difference) add(ctx context.Context, key string, before, after *Node) error {
+	if d.selects != nil {
+		if isSelected, err := d.selects(after); !isSelected || err != nil {
+			return err
+		}
+	}
 	switch {
 	case after == nil:
 		return d.next(&format.Entry{Key: key, Mode: format.TypeWhiteout, Covers: coverageOf(before)})
@@ -60,7 +85,7 @@ func (d difference) addDir(ctx context.Context, key string, before, after *Node)
 	if isContinued && before.Mode == after.Mode && d.views.Identical(before, after) {
 		return nil
 	}
-	if !isContinued && after.IsPartial() {
+	if !isContinued && after.IsPartial() && d.selects == nil {
 		return format.PathError("export", key, ErrNotStored)
 	}
 	e := &format.Entry{Key: key, Mode: format.TypeDir | 0o755}

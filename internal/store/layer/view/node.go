@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
 // Node is a file, a directory or a symlink of a [View].
@@ -147,14 +148,8 @@ func (n *Node) IsStored() bool { return n.entry != nil }
 // IsPartial reports whether a directory may contain more entries in a base that is not in the store.
 func (n *Node) IsPartial() bool { return n.view.LacksBase() && n.parts[baseLevel].exists }
 
-// InBase returns the directory of the Git base that n continues, or nil. It has another path if n was renamed.
-func (n *Node) InBase() *Node {
-	base := n.parts[baseLevel]
-	if !base.exists {
-		return nil
-	}
-	return &Node{Path: format.PathOf(base.key), Mode: fs.ModeDir, view: n.view, parts: parts{baseLevel: base}, isReadable: n.isReadable}
-}
+// Digest is equal for stored files with the same permissions and content.
+func (n *Node) Digest() pack.Digest { return n.entry.ContentDigest() }
 
 // check returns fs.ErrNotExist unless n has that type, and the owner can read it.
 func (n *Node) check(fileType fs.FileMode, name string) error {
@@ -169,13 +164,14 @@ func (n *Node) check(fileType fs.FileMode, name string) error {
 	return nil
 }
 
-func (n *Node) checkDirectory() error { return n.check(fs.ModeDir, "directory") }
+// CheckDirectory returns fs.ErrNotExist unless n is a directory that the owner can read.
+func (n *Node) CheckDirectory() error { return n.check(fs.ModeDir, "directory") }
 
 // List visits the stored entries of a directory, sorted by name. See IsPartial.
 //
 // Errors: fs.ErrNotExist unless n is a directory that the owner can read, and those of visit.
 func (n *Node) List(ctx context.Context, visit func(*Node) error) error {
-	if err := n.checkDirectory(); err != nil {
+	if err := n.CheckDirectory(); err != nil {
 		return err
 	}
 	entries := newCursor(n)

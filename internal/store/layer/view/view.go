@@ -97,6 +97,11 @@ func (v *View) Base() *View {
 	return base
 }
 
+// IsBase reports whether v has no layers above its base.
+func (v *View) IsBase() bool {
+	return v.trees[changesLevel] == nil && v.trees[pinnedLevel] == nil && v.trees[snapshotLevel] == nil
+}
+
 // LacksBase reports whether the base contains files that are not in the store. That is so for an image, and for a Git
 // base that has not been stored.
 func (v *View) LacksBase() bool { return v.trees[baseLevel] == nil && v.base.Kind != grant.KindEmpty }
@@ -244,7 +249,7 @@ func (v *View) Lookup(ctx context.Context, path string) (*Node, error) {
 		if name == "" || name == "." {
 			continue
 		}
-		if err := n.checkDirectory(); err != nil {
+		if err := n.CheckDirectory(); err != nil {
 			return nil, err
 		}
 		if format.IsInvalidName(name) || len(path) >= format.MaxKey {

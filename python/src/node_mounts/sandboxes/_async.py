@@ -9,7 +9,7 @@ from k8s_agent_sandbox.models import (
 )
 
 from .._mounts import Mount
-from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
+from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ..aio import AsyncClient
 from ._async_parts import Commands, Connector, Files, Watcher
@@ -189,6 +189,15 @@ class AsyncSandbox(SdkSandbox):
         See `Sandbox.patch` for details.
         """
         return await self._session.patch(to, since, target, ignored, timeout)
+
+    async def archive(
+        self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: float = 1800
+    ) -> ArchiveSummary:
+        """Saves a workspace, and writes all its files as a tar, or those of the directory `path`.
+
+        See `Sandbox.archive` for details.
+        """
+        return await self._session.archive(to, path, target, ignored, timeout)
 
     async def extend(self, seconds: int, *, timeout: float = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.

@@ -17,7 +17,7 @@ from .._operations import Operations, Wait
 from .._retained import is_of_other_service
 from .._scope import find_access, is_same_user, read_pod
 from .._takeover import name_takeover
-from .._types import Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
+from .._types import ArchiveSummary, Checkpoint, Claim, Diff, Json, Loss, Output, PatchSummary
 from ._container import instance_of
 from ._lease import Lease, has_ended, has_expired
 from ._owners import bindings_of, check_user
@@ -456,6 +456,10 @@ class Session:
     ) -> PatchSummary:
         export = await self._present_state(since, target, timeout)
         return await export.patch(to, ignored=ignored)
+
+    async def archive(self, to: Output, path: str, target: str | None, ignored: bool, timeout: float) -> ArchiveSummary:
+        export = await self._present_state(None, target, timeout)
+        return await export.archive(to, path, ignored=ignored)
 
     async def _present_state(self, since: Checkpoint | int | None, target: str | None, timeout: float) -> Export:
         """Saves a workspace, because only the store can be read."""

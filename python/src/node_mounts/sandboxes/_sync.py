@@ -10,7 +10,7 @@ from k8s_agent_sandbox.sandbox_client import SandboxClient as SdkClient
 
 from .._mounts import Mount
 from .._sync import Client, run_blocking
-from .._types import Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
+from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ._claims import END_TIMEOUT, Claims
 from ._request import DEFAULT_LIFETIME
@@ -197,8 +197,8 @@ class Sandbox(SdkSandbox):
         """Saves a workspace, and lists its changed files.
 
         `since` is the checkpoint to compare with. It defaults to the base commit or image, or for a fork to the state
-        that was forked. Unless `ignored` is true, the result omits `.git` and new files that the base's `.gitignore`
-        excludes.
+        that was forked. Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores,
+        and names them in `ignored_paths`.
         """
         return run_blocking(self._session.diff(since, target, ignored, timeout))
 
@@ -217,6 +217,16 @@ class Sandbox(SdkSandbox):
         anything that was written to a stream. `diff` describes `since` and `ignored`.
         """
         return run_blocking(self._session.patch(to, since, target, ignored, timeout))
+
+    def archive(
+        self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: float = 1800
+    ) -> ArchiveSummary:
+        """Saves a workspace, and writes all its files as a tar, or those of the directory `path`.
+
+        `path` is relative to the workspace. Unless `ignored` is true, the tar omits the files that Git ignores. It
+        never includes `.git`. `patch` describes `to`.
+        """
+        return run_blocking(self._session.archive(to, path, target, ignored, timeout))
 
     def extend(self, seconds: int, *, timeout: float = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.

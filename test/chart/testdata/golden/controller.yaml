@@ -1504,7 +1504,7 @@ spec:
             - --leader-elect
           env:
             - name: GOMEMLIMIT
-              value: "603979776"
+              value: "805306368"
           ports:
             - name: metrics
               containerPort: 9404
@@ -1525,7 +1525,7 @@ spec:
               drop: [ALL]
           resources:
             limits:
-              memory: 768Mi
+              memory: 1Gi
             requests:
               cpu: 10m
               memory: 64Mi
@@ -1644,7 +1644,7 @@ spec:
             - --lease=datalayer-node-mounts-workspaces
           env:
             - name: GOMEMLIMIT
-              value: "603979776"
+              value: "805306368"
           ports:
             - name: metrics
               containerPort: 9404
@@ -1668,7 +1668,7 @@ spec:
               drop: [ALL]
           resources:
             limits:
-              memory: 768Mi
+              memory: 1Gi
             requests:
               cpu: 10m
               memory: 64Mi

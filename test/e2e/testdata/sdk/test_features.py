@@ -84,6 +84,8 @@ def test_five_users_at_once_have_only_their_own():
         before = await sandbox.checkpoint()
         await sandbox.commands.run("touch mistake")
         assert [change.path for change in await sandbox.diff(before)] == ["mistake"]
+        await sandbox.archive(archive := io.BytesIO())
+        assert b"mistake" in archive.getvalue()
         await sandbox.rewind(before)
         return sandbox
 
@@ -127,6 +129,8 @@ def test_the_clients_mounts_are_saved_at_the_end_and_continue(ada):
         output(winner, "echo forked >>word")
         winner.patch(patch := io.BytesIO())
         assert b"\n last\n+forked\n" in patch.getvalue()
+        winner.archive(archive := io.BytesIO())
+        assert b"last\nforked\n" in archive.getvalue()
         assert output(second, "cat word") == output(loser, "cat word") == "last"
         promoted = second.promote(winner)
         assert promoted.checkpoint.promoted_from == winner.workspaces["app"]

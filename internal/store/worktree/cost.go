@@ -1,4 +1,4 @@
-package diff
+package worktree
 
 import (
 	"bytes"
@@ -6,7 +6,7 @@ import (
 )
 
 // ruleCost bounds the steps in which package gitignore matches a path with some rules. That package backtracks, matches
-// each parent of the path again, and cannot be cancelled, so the filter computes this bound before each call.
+// each parent of the path again, and cannot be cancelled, so a Tree computes this bound before each call.
 //
 // Each field is the sum of the weights of some patterns. A weight is the steps for one pass over the pattern.
 type ruleCost struct {
