@@ -165,7 +165,7 @@ func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 	if len(r.Data) > 0 {
 		f.blocks.add(&r.Attributes, r.Data)
 	}
-	_ = f.server.InodeNotify(n.nodeID, -1, 0) // drop the kernel's attributes, or it would read up to an outdated size
+	f.invalidateAtOpen(from, n, versionOf(&r.Attributes))
 	out.Fh = f.newHandle(n, flags, writeErr, sess, r)
 	return fuse.OK
 }

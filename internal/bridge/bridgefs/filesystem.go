@@ -1,9 +1,9 @@
 // Package bridgefs is the mount side of a bridge: a FUSE filesystem that forwards requests to the
 // client, the computer that shares the folder. It caches only in memory.
 //
-// Locks that are held across a request to the client, handle.opening and cachedDir.listing, are
-// acquired first and never together. Of the others, nodeTable.mu is acquired before writeQueue.mu,
-// and both nodeTable.mu and session.mu before metadataCache.mu.
+// Locks that are held across a request to the client, handle.opening, cachedDir.listing and
+// node.invalidating, are acquired first and never together. Of the others, nodeTable.mu is acquired
+// before writeQueue.mu, and both nodeTable.mu and session.mu before metadataCache.mu.
 package bridgefs
 
 import (
@@ -50,6 +50,8 @@ type Options struct {
 	SandboxOnly sandboxonly.Storage
 	// Replayer is a socket to the process of package replayer. If it is nil, the client's changes raise no inotify events.
 	Replayer *os.File
+
+	intercept func(fuse.RawFileSystem) fuse.RawFileSystem // lets tests delay requests; may be nil
 }
 
 // errUnmounted means that another process unmounted the filesystem.
@@ -81,8 +83,8 @@ type filesystem struct {
 	handles       map[uint64]*handle
 	lastDirChange time.Time // when this mount last created, renamed or removed an entry
 
-	stale       map[wire.FileID]bool // files whose kernel caches invalidateLoop has yet to drop
-	staleSignal chan struct{}        // wakes invalidateLoop; capacity 1
+	stale       map[wire.FileID]time.Time // files whose kernel caches invalidateLoop has yet to drop, and since when
+	staleSignal chan struct{}             // wakes invalidateLoop; capacity 1
 }
 
 func newFilesystem(o *Options) *filesystem {
@@ -96,7 +98,7 @@ func newFilesystem(o *Options) *filesystem {
 		gid:                uint32(o.GID),
 		writeBudget:        semaphore.NewWeighted(maxInFlightBytes),
 		handles:            map[uint64]*handle{},
-		stale:              map[wire.FileID]bool{},
+		stale:              map[wire.FileID]time.Time{},
 		staleSignal:        make(chan struct{}, 1),
 	}
 	f.sandboxOnly = sandboxonly.New(f, o.SandboxOnly, fuse.Owner{Uid: f.uid, Gid: f.gid}, o.Log)
@@ -122,6 +124,9 @@ func Serve(ctx context.Context, o Options) error {
 		replays := newReplayFS(f, o.Replayer)
 		outermost = replays
 		go replays.run(ctx, o.Log)
+	}
+	if o.intercept != nil {
+		outermost = o.intercept(outermost)
 	}
 	// Mount only after the first connection to the client.
 	mount := sync.OnceValue(func() error {
@@ -174,11 +179,16 @@ func (f *filesystem) waitForWrites(from caller) {
 }
 
 // invalidate schedules dropping the kernel's caches of the given files. It does not block.
-func (f *filesystem) invalidate(ids []wire.FileID) {
+func (f *filesystem) invalidate(ids []wire.FileID) { f.invalidateSince(time.Now(), ids...) }
+
+// invalidateSince is like invalidate, but only what the kernel had cached by the given time is stale.
+func (f *filesystem) invalidateSince(since time.Time, ids ...wire.FileID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, id := range ids {
-		f.stale[id] = true
+		if since.After(f.stale[id]) {
+			f.stale[id] = since
+		}
 	}
 	select {
 	case f.staleSignal <- struct{}{}:
@@ -192,10 +202,10 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 	for {
 		select {
 		case <-f.staleSignal:
-			for id := range f.takeStale() {
+			for id, since := range f.takeStale() {
 				if n := f.nodes.getByFileID(id); n != nil {
 					f.openLazyHandles(caller{}, n)
-					_ = f.server.InodeNotify(n.nodeID, 0, 0) // see dropCaches
+					f.invalidateUnlessOpened(n, since)
 				}
 			}
 		case <-ctx.Done():
@@ -204,11 +214,36 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 	}
 }
 
-func (f *filesystem) takeStale() map[wire.FileID]bool {
+// invalidateUnlessOpened drops the kernel's caches of a file, unless an open has done so since the given time.
+func (f *filesystem) invalidateUnlessOpened(n *node, since time.Time) {
+	_ = n.invalidating.acquire(caller{}) // nothing interrupts it
+	defer n.invalidating.release()
+	if !n.openedAt.After(since) {
+		_ = f.server.InodeNotify(n.nodeID, 0, 0) // see dropCaches
+	}
+}
+
+// invalidateAtOpen makes the kernel ask for the size of the version that is being opened, or it would read up to an
+// outdated one. The kernel itself drops the pages at each open.
+//
+// It also ignores every reply that was under way during an InodeNotify, and then reads with the size that it had. So
+// this must be the last InodeNotify for the version: neither another open nor invalidateLoop repeats it.
+func (f *filesystem) invalidateAtOpen(from caller, n *node, opened version) {
+	f.awaitReplay(from, n)
+	if err := n.invalidating.acquire(from); err == nil {
+		defer n.invalidating.release()
+		n.openedAt = time.Now()
+	}
+	if previous := n.opened.Swap(&opened); previous == nil || *previous != opened {
+		_ = f.server.InodeNotify(n.nodeID, -1, 0)
+	}
+}
+
+func (f *filesystem) takeStale() map[wire.FileID]time.Time {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	stale := f.stale
-	f.stale = map[wire.FileID]bool{}
+	f.stale = map[wire.FileID]time.Time{}
 	return stale
 }
 
@@ -301,6 +336,11 @@ func status(err error) fuse.Status {
 }
 
 func (f *filesystem) fillAttr(attr *wire.Attributes, out *fuse.Attr) {
+	if n := f.nodes.getByFileID(attr.ID); n != nil {
+		if opened := n.opened.Load(); opened != nil && *opened != versionOf(attr) {
+			n.opened.Store(nil)
+		}
+	}
 	out.Ino = f.nodes.inodeNumber(attr.ID)
 	out.Nlink = uint32(attr.Links)
 	out.Uid, out.Gid = f.uid, f.gid

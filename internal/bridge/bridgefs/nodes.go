@@ -5,7 +5,9 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
@@ -30,12 +32,16 @@ type node struct {
 	writes   writeQueue
 	pinned   *block // the content, if the file was opened lazily from the cache
 
+	invalidating lock                    // held during InodeNotify; guards openedAt
+	openedAt     time.Time               // when an open last made the kernel drop its caches
+	opened       atomic.Pointer[version] // what that open found; nil once the kernel was told of another version
+
 	announced map[string]version // a directory's entries as file watchers know them; nil unless it is tracked
 	isIgnored bool               // it is never tracked, see isTooLargeToTrack
 }
 
 func newNode(nodeID uint64, id wire.FileID, typ wire.FileType) *node {
-	n := &node{nodeID: nodeID, fileID: id, typ: typ}
+	n := &node{nodeID: nodeID, fileID: id, typ: typ, invalidating: newLock()}
 	if typ == wire.TypeDir {
 		n.children = map[string]*node{}
 	}

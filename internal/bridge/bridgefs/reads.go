@@ -259,7 +259,8 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte
 		return nil, status(err)
 	}
 	if r.Attributes.Type == 0 { // the data is not safe to cache: the file could change again without a new ctime
-		time.AfterFunc(kernelCacheTTL, func() { f.invalidate([]wire.FileID{h.node.fileID}) })
+		readAt := time.Now()
+		time.AfterFunc(kernelCacheTTL, func() { f.invalidateSince(readAt, h.node.fileID) })
 	}
 	return fuse.ReadResultData(r.Data), fuse.OK
 }

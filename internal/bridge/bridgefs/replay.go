@@ -47,8 +47,17 @@ type replayFS struct {
 
 // replayerThread is the thread that makes the replayer's system calls.
 type replayerThread struct {
-	id             atomic.Uint32 // 0 if unknown
-	wasInterrupted atomic.Bool   // a request of the current replay has stopped waiting for the client
+	id             atomic.Uint32          // 0 if unknown
+	wasInterrupted atomic.Bool            // a request of the current replay has stopped waiting for the client
+	replying       atomic.Pointer[replay] // the latest replay whose reply has attributes; nil if none
+}
+
+// awaitReplay waits until the kernel has processed the attributes of a file that a replay is fetching or has returned.
+// The kernel adopts the size in a reply to SETATTR or MKNOD even if it has learned a newer one meanwhile.
+func (f *filesystem) awaitReplay(from caller, n *node) {
+	if r := f.replayer.replying.Load(); r != nil && f.nodes.child(r.dir, r.name) == n {
+		_, _ = receive(from, r.done) // an interrupted caller does without
+	}
 }
 
 func (t *replayerThread) hasSent(in *fuse.InHeader) bool {
@@ -75,7 +84,8 @@ func (f *filesystem) replayerCaller() caller {
 type replay struct {
 	dentry
 	op       replayer.Op
-	isStaged atomic.Bool // the last lookup has returned the state before the change
+	isStaged atomic.Bool   // the last lookup has returned the state before the change
+	done     chan struct{} // closed when the call has returned
 }
 
 var (
@@ -187,7 +197,9 @@ func (r *replayFS) call(op replayer.Op, dir *node, name string) {
 	if !ok || r.err != nil || r.fs.sandboxOnly.Shadows(dir.fileID, name) {
 		return
 	}
-	r.current.Store(&replay{dentry: dentry{dir, name}, op: op})
+	current := &replay{dentry: dentry{dir, name}, op: op, done: make(chan struct{})}
+	defer close(current.done)
+	r.current.Store(current)
 	r.err = r.calls.Encode(replayer.Call{Token: r.token, Op: op, Path: path.Join(at, name)})
 	if r.err != nil {
 		return
@@ -258,6 +270,7 @@ func (r *replayFS) created(in *fuse.InHeader, name string, out *fuse.EntryOut) f
 	if wasStaged := current.isStaged.Swap(false); !wasStaged {
 		return errObsolete
 	}
+	r.fs.replayer.replying.Store(current)
 	if s := r.fs.Lookup(nil, in, name, out); !s.Ok() {
 		return errObsolete
 	}
@@ -286,6 +299,7 @@ func (r *replayFS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse
 		return r.RawFileSystem.SetAttr(cancel, in, out)
 	}
 	current := r.current.Load()
+	r.fs.replayer.replying.Store(current)
 	sess := r.fs.remote.current()
 	attr, err := r.fs.stat(r.fs.replayerCaller(), r.fs.nodes.get(in.NodeId))
 	if err != nil || sess == nil {
