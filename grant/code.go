@@ -34,6 +34,7 @@ const (
 	CodeWorkspaceRefused Code = "NODE_MOUNT_GATEWAY_WORKSPACE_REFUSED"
 	CodeSaveFailed       Code = "NODE_MOUNT_GATEWAY_SAVE_FAILED"
 	CodeSuperseded       Code = "NODE_MOUNT_GATEWAY_SUPERSEDED"
+	CodeStoreUnavailable Code = "NODE_MOUNT_GATEWAY_STORE_UNAVAILABLE"
 
 	// These apply to the kinds volume and image.
 	CodeVolumeRefused Code = "NODE_MOUNT_GATEWAY_VOLUME_REFUSED"
@@ -78,8 +79,8 @@ func agentCodes() []CodeInfo {
 			Remedy: "Use a documented kind, and enable it with its chart value.",
 		},
 		{
-			Code: CodeInvalidSource, Meaning: "The source or the revision has the wrong format for its kind, the source escapes the shared volume or overlaps the store, the bucket does not exist, or the image has no files.",
-			Remedy: "Write the source in the format of its kind; a git grant also needs a full commit id.",
+			Code: CodeInvalidSource, Meaning: "The source or the revision has the wrong format for its kind, the source escapes the shared volume or overlaps the store, its server's address is denied, the bucket does not exist, or the image has no files.",
+			Remedy: "Write the source in the format of its kind; a git grant also needs a full commit id, and a denied Git server the chart value kinds.git.allow.",
 		},
 		{
 			Code: CodeInvalidTarget, Meaning: "The target is not a valid directory name, or it equals, contains or is inside the target of another entry.",
@@ -157,7 +158,7 @@ func copyOnWriteCodes() []CodeInfo {
 		},
 		{
 			Code: CodeWorkspaceRefused, Meaning: "The workspace does not exist in the store, has another base or is damaged, or the shared volume has no hard links.",
-			Remedy: "Read the message for the cause; the workspace is unchanged.",
+			Remedy: "Follow the message, which names the cause and its remedy; the mount has changed nothing.",
 		},
 		{
 			Code: CodeSaveFailed, Meaning: "The workspace's changes are not in the store yet; its node keeps them.",
@@ -166,6 +167,10 @@ func copyOnWriteCodes() []CodeInfo {
 		{
 			Code: CodeSuperseded, Meaning: "Another Pod has taken the workspace over, so this Pod's later changes are stored apart from it.",
 			Remedy: "Unmount it, and take a snapshot of the recovered changes that the Workspace lists.",
+		},
+		{
+			Code: CodeStoreUnavailable, Meaning: "The node cannot read or write the store, so the mount of a workspace or a snapshot waits.",
+			Remedy: "Wait while the agent retries; if it lasts, check the shared volume or the store's bucket with `node-mounts verify`.", Transient: true,
 		},
 	}
 }

@@ -60,7 +60,7 @@ func TestEveryCodeHasOneRowThatExplainsIt(t *testing.T) {
 // not wait through one that passes takes "not yet" for "no".
 func TestOnlyCodesOfWaitingAreTransient(t *testing.T) {
 	for _, row := range Codes() {
-		if want := row.Code == CodeNotReady || row.Code == CodeWorkspaceInUse; row.Transient != want || row.Code.Transient() != want {
+		if want := row.Code == CodeNotReady || row.Code == CodeWorkspaceInUse || row.Code == CodeStoreUnavailable; row.Transient != want || row.Code.Transient() != want {
 			t.Errorf("%s: transient is %v in the table and %v by the method, want %v", row.Code, row.Transient, row.Code.Transient(), want)
 		}
 	}

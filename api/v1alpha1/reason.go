@@ -122,7 +122,8 @@ func progressReasons() []ReasonInfo {
 		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the mount starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
 		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace is being created, replaced or grown.", "Wait; `kubectl describe workspace` shows what for."},
 		{ReasonExpiring, MountPending, nil, "The Workspace is being deleted, because its idleTTLSeconds have passed. Its files are retained.", "Mount it with a base or a size, which keeps it or brings it back."},
-		{ReasonStoreUnavailable, MountPending, nil, "The workspace controller cannot read or write the store, so the workspace's status may be outdated.", "Follow the message, or check the shared volume or the store's bucket with `node-mounts verify`."},
+		coded(ReasonStoreUnavailable, grant.CodeStoreUnavailable).
+			with("The node or the workspace controller cannot read or write the store. A mount waits, and the workspace's status may be outdated.", "Follow the message, or check the shared volume or the store's bucket with `node-mounts verify`."),
 		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
 		coded(ReasonPodNotReady, grant.CodeNotReady).
 			with("The Pod does not run, or its node cannot mount into it yet. The message names the cause.", "Remove that cause, or wait if it is temporary; `kubectl describe pod` shows the Pod's events."),
@@ -140,7 +141,7 @@ func failureReasons() []ReasonInfo {
 		coded(ReasonInvalidMount, grant.CodeInvalidGrant).
 			with("The mount cannot be added to the Pod's grant annotation, or its agent does not accept it.", "Read the message for the cause; `node-mounts status` shows the Pod's grants."),
 		coded(ReasonInvalidSource, grant.CodeInvalidSource).
-			with("The source does not exist, has no files or escapes the shared volume, or one of its variables has no valid value.", "Correct the source that the message names."),
+			with("The source does not exist, has no files, escapes the shared volume or is on a server that the node denies, or one of its variables has no valid value.", "Follow the message, which names the mistake in the source, or the Helm value with which an administrator can allow it."),
 		coded(ReasonSecretRefused, grant.CodeSecretRefused).
 			with("The Secret does not exist, may not be used for this Pod, or has credentials that the server rejects.", "Check the Secret's name and keys, and that it has the label "+MountableLabel+"=true or is owned by the Pod."),
 		{ReasonSnapshotNotFound, MountFailed, nil, "The namespace has no MountSnapshot with the name in the mount.", "Correct the name; `kubectl get mountsnapshots` lists them."},
@@ -173,7 +174,7 @@ func failureReasons() []ReasonInfo {
 		coded(ReasonVolumeNotEmpty, grant.CodeVolumeNotEmpty),
 		coded(ReasonStartedEarly, grant.CodeStartedEarly),
 		coded(ReasonNoSpace, grant.CodeNoSpace),
-		{ReasonNotGrown, MountFailed, nil, "The copy or workspace is mounted with its changes, but its node could not give it the larger size.", "Remove the cause that the message names, unmount it, and mount it again; or ask for the size that it has."},
+		{ReasonNotGrown, MountFailed, nil, "The copy or workspace is mounted with its changes, but its node could not give it the larger size.", "Remove the cause that the message names, and mount it again after suspending its sandbox or unmounting it; or ask for the size that it has."},
 		coded(ReasonVolumeRefused, grant.CodeVolumeRefused),
 		coded(ReasonPullFailed, grant.CodePullFailed),
 		coded(ReasonHolderFailed, grant.CodeHolderFailed),

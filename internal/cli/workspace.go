@@ -303,7 +303,7 @@ func workspaceProgress(p *corev1.Pod, names grant.Names) map[string]string {
 		}
 	}
 	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
-		if st.Failed[m.Target] == grant.CodeWorkspaceInUse {
+		if code := st.Failed[m.Target]; code == grant.CodeWorkspaceInUse || code == grant.CodeStoreUnavailable {
 			found[m.Target] = cmdline.Sanitize(st.Messages[m.Target])
 		}
 		for _, r := range reports {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -192,7 +194,7 @@ func TestUnsavedChangesAreDroppedOnlyWithProofOfThePurge(t *testing.T) {
 	mustMount(p, m)
 	write(p, "w/file", "work")
 	restoreClaim := hideWorkspace(n)
-	mustRefuse(n.RunningPod("late"), m, grant.CodeWorkspaceRefused, "it has been deleted")
+	mustRefuse(n.RunningPod("late"), m, grant.CodeWorkspaceRefused, "restore it from a backup")
 	mustMount(p)
 	mustReportOnWorkspace(p, grant.CodeSaveFailed, "does not exist")
 	n.Restart()
@@ -255,6 +257,52 @@ func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
 	s.unmount(t)
 	await.Until(n.T, "the mount", func() bool { clock.Step(time.Second); p.Reconcile(); return isReady(p.Status()) })
 	mustRead(p, "w/file", "work")
+}
+
+func TestAMountNamesTheStoreThatItWaitsFor(t *testing.T) {
+	t.Parallel()
+	n, clock := agenttest.NewNode(t), clocktesting.NewFakeClock(time.Now())
+	n.Clock = clock
+	var isAway atomic.Bool
+	n.InterceptStore(func(_ storagetest.Op, _ string, perform func() error) error {
+		if isAway.Load() {
+			return storagetest.ErrTimeout
+		}
+		return perform()
+	})
+	enableCopyOnWrite(n)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	suspend(p)
+	statusAfter := func(what string, done func(*grant.Status) bool) *grant.Status {
+		await.Until(t, what, func() bool { clock.Step(time.Second); p.Reconcile(); return done(p.Status()) })
+		return p.Status()
+	}
+
+	isAway.Store(true)
+	p.Grant(m)
+	st := statusAfter("the cause", func(st *grant.Status) bool {
+		return st != nil && strings.Contains(st.Messages["w"], storagetest.ErrTimeout.Error())
+	})
+	if code := st.Failed["w"]; code != "NODE_MOUNT_GATEWAY_STORE_UNAVAILABLE" || !code.Transient() {
+		t.Errorf("the status is %+v", st)
+	}
+	isAway.Store(false)
+	statusAfter("the mount", isReady)
+	mustRead(p, "w/file", "work")
+}
+
+func TestADeniedGitServerNamesTheValueThatAllowsIt(t *testing.T) {
+	t.Parallel()
+	n, denied := newGitNode(t, &gitserver.HTTPS{}), &gitserver.HTTPS{}
+	denied.Start(t, t.TempDir())
+	p, m := n.RunningPod("pod"), n.repository("app")
+	m.Source = denied.URL(n.repo.Name)
+	p.Grant(m)
+	if st := n.awaitStatus(p, anyStatus); !strings.Contains(st.Messages["app"], "kinds.git.allow") {
+		t.Errorf("the status is %+v", st)
+	}
 }
 
 func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {

@@ -29,6 +29,14 @@ var ErrFull error = &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared
 // ErrCannotFence means that a storage would let two writers create one file, and so cannot hold a store.
 var ErrCannotFence = errors.New("the store's bucket cannot fence")
 
+// UnavailableError means that a storage has not responded, or has failed for a cause that is not in the call. Err has no
+// paths of the node, unless it is the error of a system call.
+type UnavailableError struct{ Err error }
+
+func (e UnavailableError) Error() string { return e.Err.Error() }
+
+func (e UnavailableError) Unwrap() error { return e.Err }
+
 // Storage holds immutable files. A name is a relative path with slashes, and a directory exists while it has a file.
 // Implementations are safe for concurrent use.
 //

@@ -87,7 +87,7 @@ func explainHead(rec overlay.Record, err error) error {
 }
 
 func errNoSnapshot(name string) error {
-	return refuse(grant.CodeSnapshotRefused, "the Pod's namespace has no snapshot %s with this ID: it has been deleted, or belongs to another namespace", name)
+	return refuse(grant.CodeSnapshotRefused, "the Pod's namespace has no snapshot %s with this ID: it has been deleted, belongs to another namespace, or is missing from a restored backup", name)
 }
 
 func codeOf(rec overlay.Record) grant.Code {

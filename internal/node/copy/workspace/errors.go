@@ -105,7 +105,12 @@ func explainRecords(code grant.Code, name string, err error) error {
 		return refuse(code, "the store was replaced, and the workspace %s waits for the workspace controller: if this lasts, see its condition Ready, "+
 			"and check that this node's agent has been restarted with the new store.generation", name)
 	case errors.Is(err, fs.ErrNotExist):
-		return errors.Join(refuse(code, "the workspace %s does not exist in this node's store: it has been deleted, or this node has another shared volume or bucket", name), err)
+		remedy := "restore it from a backup that has it. If there is none, its files are lost: delete the workspace, and create it again"
+		if code == grant.CodeSaveFailed { // the node may have the only copy
+			remedy = "keep the node, and follow \"Replace a lost store\" in the documentation"
+		}
+		return errors.Join(refuse(code, "the workspace %s does not exist in this node's store, as after the restore of an older backup: "+
+			"an administrator should check that the node has the right shared volume or bucket, or else %s", name, remedy), err)
 	}
 	return err
 }

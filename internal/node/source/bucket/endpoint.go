@@ -171,7 +171,7 @@ func (r EndpointPolicy) check(e endpoint) (problem string) {
 			return ""
 		}
 	}
-	const problemAddress = "names an address or host that is not allowed for buckets on this node (loopback, link-local, metadata, the API server, or one the administrator denies): use another endpoint, or have the administrator allow this one"
+	const problemAddress = "names an address or host that is not allowed for buckets on this node (loopback, link-local, metadata, the API server, or one the administrator denies): use another endpoint, or have the administrator allow this one in kinds.bucket.allow"
 	if a, err := netip.ParseAddr(e.host); err == nil {
 		if netaddr.Classify(a) != netaddr.Ordinary || netaddr.Within(r.Deny, a) {
 			return problemAddress

@@ -60,7 +60,8 @@ func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, err
 		}
 	}
 	if len(usable) == 0 {
-		return nil, newError(AddressRefused, "the server's address is not allowed on this node")
+		return nil, newError(AddressRefused, "the server's address is not allowed on this node: "+
+			"an administrator can add its IP address and port to the Helm value kinds.git.allow")
 	}
 	return usable, nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // Error is a failure that a mounter has put into words for the Pod's status.
@@ -59,6 +60,9 @@ func Explain(err error) (grant.Code, string) {
 	}
 	if refused, ok := errors.AsType[*secret.RefusedError](err); ok {
 		return grant.CodeSecretRefused, refused.Reason
+	}
+	if unavailable, ok := errors.AsType[storage.UnavailableError](err); ok {
+		return grant.CodeStoreUnavailable, "the store is unavailable: " + errorText(unavailable)
 	}
 	if modeErr, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
 		return grant.CodeMountFailed, modeErr.Error() + ": the storage drops the sticky bit or sets its own modes, so the sandbox user could not write there: " +

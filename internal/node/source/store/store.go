@@ -115,7 +115,11 @@ func (v Volume) Whole() storage.Storage {
 func (v Volume) call(ctx context.Context, pod plan.Ref, call func() error) error {
 	ofNode := deadline.Key{Name: "store", Limit: maxHungCalls}
 	ofPod := deadline.Key{Name: "store/" + pod.UID, Limit: maxCallsPerPod, Shared: true}
-	return deadline.Call(ctx, v.Threads, callTimeout, call, ofNode, ofPod)
+	err := deadline.Call(ctx, v.Threads, callTimeout, call, ofNode, ofPod)
+	if errors.Is(err, deadline.ErrHung) || errors.Is(err, unix.EIO) || errors.Is(err, unix.ENOTCONN) {
+		return storage.UnavailableError{Err: err}
+	}
+	return err
 }
 
 func (v Volume) openDir(name string) (*beneath.Dir, error) {

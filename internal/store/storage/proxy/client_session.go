@@ -9,6 +9,8 @@ import (
 	"os"
 	"syscall"
 	"time"
+
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 const (
@@ -42,7 +44,11 @@ func disconnected(cause error) error {
 	if errno, ok := errors.AsType[syscall.Errno](cause); ok {
 		cause = errno // without the socket's path
 	}
-	return fmt.Errorf("%w (%s): if this lasts, see the log of the container store-proxy", errDisconnected, cause.Error())
+	return unavailablef("%w (%s): if this lasts, see the log of the container store-proxy", errDisconnected, cause.Error())
+}
+
+func unavailablef(format string, args ...any) error {
+	return storage.UnavailableError{Err: fmt.Errorf(format, args...)}
 }
 
 // session is the connection of one call, or of one new file.
@@ -152,7 +158,7 @@ func (s *session) explain(err error) error {
 		return context.Cause(s.ctx)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("the store's bucket has not responded within %s: check its server, the network policies, and the log of the container store-proxy", s.timeout)
+		return unavailablef("the store's bucket has not responded within %s: check its server, the network policies, and the log of the container store-proxy", s.timeout)
 	}
 	return disconnected(err)
 }

@@ -158,7 +158,7 @@ func (r response) err(to request) error {
 	case message == "":
 		return invalidResponse("has neither a result nor a message")
 	}
-	return errors.New(message)
+	return unavailablef("%s", message)
 }
 
 // cannotFenceError is storage.ErrCannotFence with the Server's text.
@@ -169,7 +169,7 @@ func (e cannotFenceError) Error() string { return e.message }
 func (cannotFenceError) Is(target error) bool { return target == storage.ErrCannotFence }
 
 func invalidResponse(problem string) error {
-	return fmt.Errorf("the store proxy's response %s: see the log of the container store-proxy", problem)
+	return unavailablef("the store proxy's response %s: see the log of the container store-proxy", problem)
 }
 
 // printable returns a bounded line of text.
