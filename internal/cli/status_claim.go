@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -20,6 +22,9 @@ import (
 
 // workspaceClaimPrefix starts the names that the Python package gives to the claims of workspaces.
 const workspaceClaimPrefix = "workspace-"
+
+// claimReportTimeout is how long agent-sandbox's controller may take to report on a new claim.
+const claimReportTimeout = 10 * time.Second
 
 // cutClaimPrefix removes the kind from an argument that names a SandboxClaim as kubectl does.
 func cutClaimPrefix(arg string) (name string, isClaim bool) {
@@ -95,15 +100,25 @@ func (s *session) getSandboxObject(ctx context.Context, resource agentsandbox.Re
 	return o, nil
 }
 
-// noPodError quotes the cause that agent-sandbox reports, such as a missing pool or an exhausted quota.
+// noPodError quotes the cause that agent-sandbox reports, such as a missing pool or an exhausted quota. Python's
+// _pods.py has the same hints, and both pass testdata/claims.yaml.
 func noPodError(claim *unstructured.Unstructured) error {
-	cause := "agent-sandbox has not reported on it"
+	cause, reason := "agent-sandbox has not reported on it", ""
 	conditions, _, _ := unstructured.NestedSlice(claim.Object, "status", "conditions")
 	for _, c := range conditions {
 		if condition, _ := c.(map[string]any); condition["type"] == "Ready" {
-			cause = podinfo.Quote(fmt.Sprint(condition["message"]))
+			cause, reason = podinfo.Quote(fmt.Sprint(condition["message"])), fmt.Sprint(condition["reason"])
 		}
 	}
-	err := fmt.Errorf("the SandboxClaim %s/%s has no Pod: %s", claim.GetNamespace(), claim.GetName(), cause)
-	return cmdline.WithHint(err, "check its pool, the namespace's ResourceQuotas, and that agent-sandbox's controller runs")
+	hint := "remove that cause, or check the sandbox's pool and its template"
+	startingReasons := []string{"", "AdoptionConflict", "SandboxCreatePending", "SandboxMissing", "SandboxNotReady", "DependenciesNotReady", "DependenciesReady"}
+	switch {
+	case strings.Contains(cause, "exceeded quota"):
+		hint = "suspend other sandboxes, or raise the namespace's ResourceQuota"
+	case reason == "" && time.Since(claim.GetCreationTimestamp().Time) > claimReportTimeout:
+		hint = "check that agent-sandbox's controller runs"
+	case slices.Contains(startingReasons, reason):
+		hint = "the pool may have had no warm Pod, so wait for a new one, or raise the pool's replicas"
+	}
+	return cmdline.WithHint(fmt.Errorf("the SandboxClaim %s/%s has no Pod: %s", claim.GetNamespace(), claim.GetName(), cause), hint)
 }

@@ -22,9 +22,12 @@ CRASH_LOOP_RESTARTS = 2
 SHORT_RUN = timedelta(seconds=10)
 # An exit within this time explains a broken connection.
 RECENT = timedelta(seconds=15)
+# How long agent-sandbox's controller may take to report on a new claim.
+CLAIM_REPORT_TIMEOUT = timedelta(seconds=10)
 
 # runsc reports this if kubelet restarts a container before it notices that the whole sandbox was killed.
 _GVISOR_HAS_EXITED = "cannot load sandbox"
+_STARTING_REASONS = re.compile("AdoptionConflict|Sandbox(CreatePending|Missing|NotReady)|Dependencies(Not)?Ready")
 _PULL_REASONS = re.compile("Image|RegistryUnavailable|SignatureValidationFailed")
 _PULL_BACKOFF = re.compile(r'^Back-off pulling image "[^"]*": \w+: ')
 # Other failures of a pull, such as a rate limit, clear by themselves.
@@ -43,6 +46,8 @@ class Problem:
     def error(self, name: str) -> NodeMountsError:
         """Returns the error for the Pod or the claim with this name. Unless the problem lasts, it is a timeout."""
         remedy = f"{self.remedy[0].upper()}{self.remedy[1:]}."
+        if self.is_usual:
+            remedy = f"The Pod may still be starting: pass a longer sandbox_ready_timeout= or timeout=. {remedy}"
         if self.is_lasting:
             return MountError(self.reason, f"{name}: {self.cause}", remedy)
         return WaitTimeoutError("PodNotReady", f"timed out: {name}: {self.cause}", remedy)
@@ -73,15 +78,20 @@ async def raise_problem(api: Api, of: Pod | Claim, *, is_overdue: bool) -> Probl
 
 
 def _claim_problem(claim: Json) -> Problem:
-    """Explains why a claim has no Pod."""
-    message = find_condition(claim, "Ready", "False").get("message", "agent-sandbox has not reported on it")
+    """Explains why a claim has no Pod. The CLI has the same remedies: both pass internal/cli/testdata/claims.yaml."""
+    ready: Json = next((c for c in claim.get("status", {}).get("conditions", ()) if c["type"] == "Ready"), {})
+    message = ready.get("message", "agent-sandbox has not reported on it")
     cause = f"the sandbox has no Pod ({_quote(message.removeprefix('Error seen: '))})"
     if "exceeded quota" in message:
-        return Problem(cause, "end other sandboxes, or raise the namespace's ResourceQuota")
+        return Problem(cause, "suspend other sandboxes, or raise the namespace's ResourceQuota")
     if re.search("violates PodSecurity|failed quota|pod rejected|denied (the )?request|usage per", message):
         return Problem(cause, "correct the pool's template", is_lasting=True)
-    is_just_created = message.startswith("Pod exists")  # between the two reads
-    return Problem(cause, "check its pool, and that agent-sandbox's controller runs", is_usual=is_just_created)
+    if not ready and not _is_after(claim["metadata"]["creationTimestamp"], datetime.now(UTC) - CLAIM_REPORT_TIMEOUT):
+        return Problem(cause, "check that agent-sandbox's controller runs")
+    if not ready or _STARTING_REASONS.fullmatch(ready.get("reason", "")):
+        remedy = "the pool may have had no warm Pod, so wait for a new one, or raise the pool's replicas"
+        return Problem(cause, remedy, is_usual=True)
+    return Problem(cause, "remove that cause, or check the sandbox's pool and its template")
 
 
 def pod_problem(pod: Json) -> Problem | None:
