@@ -28,7 +28,7 @@ func (r *read) summarize(summary diff.Summary) {
 		return
 	}
 	r.result.Upstream = fmt.Sprintf("the changes in %.200q may include upstream's, from a Git command such as pull, merge or submodule update", summary.Upstream)
-	r.warnf("%s: for a patch that applies upstream, compare with a checkpoint of upstream's files, as docs/guides/use-git.md shows", r.result.Upstream)
+	r.warnf("%s: for a patch that applies upstream, call a sandbox's patch_against() in Python, as docs/guides/use-git.md shows", r.result.Upstream)
 }
 
 // quotePaths lists the first paths, which a sandbox has chosen, for a message.

@@ -7,7 +7,7 @@ Install `node-mounts[sandboxes]` to use them.
 # _claims implements the calls of a client, _opening gets a claim with its mounts, and _update changes those of a
 # running sandbox. _session manages the mounts and the sleep of one sandbox, _lease postpones the expiry of its claim,
 # _keys records which Secrets a wake may mount, and _runtime runs its commands. _rewind rewinds its workspaces, _root
-# checks its root, and _temporary deletes the workspaces that end with it.
+# checks its root, and _temporary deletes the workspaces that end with it. _upstream makes a patch after a pull.
 
 try:
     from ._async import AsyncSandbox, AsyncSandboxClient

@@ -18,6 +18,7 @@ from ._request import DEFAULT_LIFETIME
 from ._root import check_root
 from ._sdk import default_connection
 from ._session import Session
+from ._upstream import patch_against
 
 
 class AsyncSandbox(SdkSandbox):
@@ -198,6 +199,15 @@ class AsyncSandbox(SdkSandbox):
         See `Sandbox.archive` for details.
         """
         return await self._session.archive(to, path, target, ignored, timeout)
+
+    async def patch_against(
+        self, to: Output, upstream: str, *, target: str | None = None, timeout: float = 1800
+    ) -> PatchSummary:
+        """Writes a patch for `git apply` that omits the changes which a pull, a merge or a rebase has brought in.
+
+        See `Sandbox.patch_against` for details.
+        """
+        return await patch_against(self._claims, self._session, to, upstream, target, timeout)
 
     async def extend(self, seconds: int, *, timeout: float = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.

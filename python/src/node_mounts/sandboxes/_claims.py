@@ -269,18 +269,22 @@ class Claims:
         return Rewind(runtime, self._call, stop_processes, timeout)
 
     async def fork(self, sandbox: Any, checkpoint: Checkpoint | int | None, count: int | None, timeout: float) -> Any:
-        """Requests all claims and mounts before it waits, so that the forks start concurrently."""
         if count is not None and (type(count) is not int or count < 1):
             raise invalid_argument("count", "the count must be a positive integer")
         deadline = time.monotonic() + timeout
         origin: Session = sandbox._session
         async with origin.in_use():
             mounts = await origin.forked_mounts(checkpoint, timeout)
-        request = replace(origin.request, name="", if_exists=IfExists.FAIL, new_workspace=None, labels={})
-        request = replace(request, mounts=mounts, workdir=origin.workdir(), lifetime=self._lifetime)
+        request = replace(origin.request, mounts=mounts, workdir=origin.workdir(), lifetime=self._lifetime)
+        forks = await self.open_forks(origin, request, count or 1, deadline)
+        return forks[0] if count is None else forks
+
+    async def open_forks(self, origin: Session, request: Request, count: int, deadline: float) -> list[Any]:
+        """Requests all claims and mounts before it waits, so that the forks start concurrently."""
+        request = replace(request, name="", if_exists=IfExists.FAIL, new_workspace=None, labels={})
         openings = [
             Opening(self._sdk, self._call, request.completed(origin.names), deadline - time.monotonic())
-            for _ in range(count or 1)
+            for _ in range(count)
         ]
         try:
             sessions = [await opening.begin() for opening in openings]
@@ -290,8 +294,7 @@ class Claims:
             for opening in openings:
                 await opening.release(error)
             raise
-        forks = [self._sandbox_for(session) for session in sessions]
-        return forks[0] if count is None else forks
+        return [self._sandbox_for(session) for session in sessions]
 
 
 def _log_failure(namespace: str, name: str, error: NodeMountsError) -> None:

@@ -18,6 +18,7 @@ from ._root import check_root
 from ._sdk import default_connection
 from ._session import Session
 from ._sync_parts import Commands, Connector, Files, Watcher
+from ._upstream import patch_against
 
 
 class Sandbox(SdkSandbox):
@@ -227,6 +228,20 @@ class Sandbox(SdkSandbox):
         never includes `.git`. `patch` describes `to`.
         """
         return run_blocking(self._session.archive(to, path, target, ignored, timeout))
+
+    def patch_against(
+        self, to: Output, upstream: str, *, target: str | None = None, timeout: float = 1800
+    ) -> PatchSummary:
+        """Writes a patch for `git apply` that omits the changes which a pull, a merge or a rebase has brought in.
+
+        `upstream` is the branch that was pulled, such as "origin/main". The patch has all committed and uncommitted
+        work outside submodules, and applies to the newest commit of `upstream` that the work contains. `patch`
+        describes `to`.
+
+        The call saves the workspace, and runs Git in a temporary fork, which takes a Pod from the pool and gets no
+        Secret. It neither changes nor wakes this sandbox. Raises `GitError` if Git fails, or does not know `upstream`.
+        """
+        return run_blocking(patch_against(self._claims, self._session, to, upstream, target, timeout))
 
     def extend(self, seconds: int, *, timeout: float = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.
