@@ -253,7 +253,7 @@ def as_user(name: str) -> Callable[[World], object]:
 # The scenario, "CLASS REASON", and patterns for the start of the text and for the remedy.
 FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (lambda w: w.mount(KEYS, user="bob"), "MountError SecretRefused", "keys: .*bob-keys", "mountable=true"),
-    (lambda w: w.mount(BROKEN), "MountError MountFailed", "app: the node's details", "Correct the source, and repeat"),
+    (lambda w: w.mount(BROKEN), "MountError MountFailed", "app: the node's details", "the cause in the message"),
     (node_fails("UNSUPPORTED_KIND"), "MountError KindDisabled", "work: the node's details", "administrator"),
     (
         lambda w: w.mount(WORK).snapshot(w.pod, "work", user="ada"),

@@ -116,7 +116,8 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	t.Run("runc", func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants", "",
 			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request",
-			"test_defaults.py -k 'asyncio and (a_path or only_what or another_pod)'")
+			"test_defaults.py -k 'asyncio and (a_path or only_what or another_pod)'",
+			"test_hints.py -k 'asyncio and own_errors'")
 	})
 	t.Run(gvisor, func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor, "test_features.py -k the_page")
@@ -129,7 +130,8 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants", "",
-		"test_defaults.py", "test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py")
+		"test_defaults.py", "test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py",
+		"test_hints.py")
 	t.Run("Git", w.testGitPage)
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }

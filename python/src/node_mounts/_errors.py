@@ -1,3 +1,5 @@
+import errno
+import os
 import re
 import warnings
 from collections.abc import Sequence
@@ -15,7 +17,7 @@ class NodeMountsError(Exception):
 
     def __init__(self, reason: Reason, message: str, remedy: str, target: str | None = None) -> None:
         message = plain_text(message)
-        super().__init__(reason, message, remedy)
+        Exception.__init__(self, reason, message, remedy)  # OSError would take them for errno, strerror and filename
         self.reason: str = reason  # a newer controller can report one that this package does not know
         self.message = message
         self.remedy = remedy
@@ -34,7 +36,7 @@ class InvalidArgumentError(NodeMountsError, ValueError):
 
 
 class GitError(NodeMountsError):
-    """A branch or a tag could not be resolved, so nothing was changed."""
+    """Git has failed, or a branch or a tag could not be resolved, so nothing was changed."""
 
 
 class MountError(NodeMountsError):
@@ -88,7 +90,23 @@ class HeldError(MountError):
     """A process in the Pod still uses a folder that was unmounted."""
 
 
-class CommandTimeoutError(MountError, RuntimeError):
+class PathError(NodeMountsError, OSError):
+    """The base of the errors that are also Python's own errors for files. It has `errno` and `strerror`."""
+
+    def set_errno(self, number: int, filename: str | None = None) -> None:
+        self.errno, self.strerror, self.filename = number, os.strerror(number), filename
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """OSError pickles these fields only as the arguments of its own constructor."""
+        fields = {"errno": self.errno, "strerror": self.strerror, "filename": self.filename}
+        return type(self), self.args, vars(self) | fields
+
+
+class PathNotFoundError(MountError, PathError, FileNotFoundError):
+    """A sandbox, a checkpoint or a snapshot has no such file or directory."""
+
+
+class CommandTimeoutError(MountError, RuntimeError, TimeoutError):
     """A sandbox's command has exceeded its `timeout`, and was killed."""
 
     stdout: str = ""
@@ -140,38 +158,43 @@ _CLASSES = {
     "NoSpace": NoSpaceError,
     "LimitExceeded": LimitExceededError,
     "Held": HeldError,
+    "FileNotFound": PathNotFoundError,
 }
 
 # These replace the generated remedies that are written for the CLI and kubectl.
 _REMEDIES = REMEDIES | {
     "PolicyDenied": "Check Client(policy=...) and user=, and mount what that MountPolicy allows.",
     "TargetTaken": "Choose another target, or first call unmount() for the mount that has this one.",
-    "SecretRefused": "Check the Secret's name and keys, and give it the label mounts.datalayer.io/mountable=true.",
+    "SecretRefused": "Follow the message. The Secret must exist, have the label mounts.datalayer.io/mountable=true, and"
+    " contain credentials that its server still accepts.",
     "SnapshotNotFound": "Correct the name or user=, or pass ObjectName(...) for a shared snapshot. Its ttl may have"
     " ended.",
     "SnapshotRefused": "Call snapshot() again, and mount the result.",
     "SnapshotFailed": "Remove the cause, and call snapshot() again. The workspace is unaffected.",
     "ExportFailed": "Remove the cause in the message, and repeat the call.",
     "FileNotFound": "Pass a path that listdir() shows, relative to the mount and without a symlink in it.",
-    "MountFailed": "Correct the source, and repeat the call. The node keeps retrying meanwhile.",
-    "NoSpace": "Pass a smaller size=, or free space: discard() what copies() lists, or call delete_snapshot().",
-    "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot(), delete_workspace(),"
-    " unpin() or purge(), and repeat the call.",
-    "TooManyMounts": "Mount less, or discard() unmounted copies. An administrator can raise agent.maxMountsPerPod.",
+    "MountFailed": "Remove the cause in the message, and repeat the call. The node keeps retrying meanwhile.",
+    "NoSpace": "Pass a smaller size=, or delete what you no longer need: discard() one of copies(), or call"
+    " delete_snapshot().",
+    "LimitExceeded": "Free what the message names with unmount() or unpin(), and repeat the call. Or delete files that"
+    " you no longer need, with discard(), delete_snapshot(), delete_workspace() or purge().",
+    "TooManyMounts": "Mount less, or discard() unmounted copies whose changes you no longer need. An administrator can"
+    " raise agent.maxMountsPerPod.",
     "NotWritable": "Call unmount() and mount it with read_only=True, or change the directory's owner or mode.",
     "Held": "Stop the process that has an open file or its working directory there, and repeat the call.",
     "InProgress": "Repeat the call to keep waiting, or pass a longer timeout=.",
     "SnapshotNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
     "Unmounting": "Repeat the call to keep waiting, or pass a longer timeout=. workspace() shows if a save fails.",
     "WorkspaceNotFound": "Correct the name or user=, or create it: mount() a Workspace(...) with a base or a size=.",
-    "WorkspaceConflict": "Omit the base to continue it, pass another name, or call delete_workspace() first.",
+    "WorkspaceConflict": "Omit the base to continue it, or pass another name. To delete its files and start again, call"
+    " delete_workspace() first.",
     "DuplicateData": "Ask an administrator to choose one of the directories with `node-mounts retained choose`.",
     "RetainedDataConflict": "To get the files back, pass the base that retained() shows, under their policy. Or pass"
-    " another name, or call purge() first.",
+    " another name. To delete them and start again, call purge() first.",
     "WorkspaceNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
-    "WorkspaceInUse": "Unmount it from that Pod, end that sandbox, or repeat the call to keep waiting. If the Pod's"
-    " node is lost, pass workspace().writer to take_over().",
-    "StoreUnavailable": "Ask an administrator to check the store, and repeat the call.",
+    "WorkspaceInUse": "Unmount it from that Pod, suspend() that sandbox, or repeat the call to keep waiting. If the"
+    " Pod's node is lost, pass workspace().writer to take_over().",
+    "StoreUnavailable": "Repeat the call. If this lasts, ask an administrator to check the store's bucket or volume.",
     "Terminating": "It is deleted once it is unmounted and saved. Call unmount(), or take_over() if its node is lost.",
     "SaveFailed": "Remove the cause, and call save_workspace(). The node keeps the changes, and retries.",
     "SaveOverdue": "Keep the node until save_workspace() succeeds. If the node is lost, call take_over().",
@@ -181,14 +204,15 @@ _REMEDIES = REMEDIES | {
     "Superseded": "Call unmount(), and pass what workspace().recovered lists to snapshot_workspace().",
     "CheckpointNotFound": "Pass one that checkpoints() lists. To keep a checkpoint, pin() it. To keep more, raise"
     " keep_last=, or history_budget= if workspace() shows dropped_checkpoints.",
-    "CheckpointPinned": "End the forks that the message names with terminate() or delete_workspace(), or call unpin().",
+    "CheckpointPinned": "Call unpin() for a pin. A fork needs it until terminate() or delete_workspace() deletes that"
+    " fork's files, so promote() any that you need first.",
     "WorkspaceRequired": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
-    " image= or snapshot=. For a root, pass Root(image=..., temporary=True).",
+    " image= or snapshot=. For a root, pass Root(image=..., temporary=True). That starts without the present changes.",
     "ParentChanged": "Call fork() again, and apply the first fork's patch() there. To drop the workspace's changes"
     " instead, pass force=True.",
     "RequestCanceled": "Repeat the call if you still need it.",
-    "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
-    " unmount(), and mount it again.",
+    "NotGrown": "It is mounted with its old size, and keeps its changes. Pass that size=, or remove the cause in the"
+    " message, call unmount(), and mount it again.",
 }
 
 _ARGUMENT_REMEDIES = {
@@ -203,7 +227,10 @@ _ARGUMENT_REMEDIES = {
 
 def mount_error(reason: Reason, message: str, target: str | None = None) -> MountError:
     remedy = _REMEDIES.get(reason, "Upgrade this package, which does not know the reason.")
-    return _CLASSES.get(reason, MountError)(reason, message, remedy, target)
+    error = _CLASSES.get(reason, MountError)(reason, message, remedy, target)
+    if isinstance(error, PathNotFoundError):
+        error.set_errno(errno.ENOENT)
+    return error
 
 
 def timeout_error(reason: Reason, message: str, target: str | None = None) -> WaitTimeoutError:

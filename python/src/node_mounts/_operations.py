@@ -459,7 +459,7 @@ class Operations:
     async def _refuse_workspaces(self, scope: Scope, targets: Sequence[str], argument: str) -> None:
         for binding in await self._bindings(scope):
             for target, name in binding.workspaces(targets).items():
-                remedy = "To delete its changes, call unmount() and delete_workspace()."
+                remedy = "To undo changes, call rewind(). To delete it, call unmount() and delete_workspace()."
                 raise invalid_argument(argument, f"the workspace {name!r} is mounted there", target, remedy)
 
     async def _discard(self, scope: Scope, ids: Sequence[str]) -> None:

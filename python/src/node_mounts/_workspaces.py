@@ -216,7 +216,7 @@ class Workspaces:
     async def _refuse_while_mounted(self, o: Json) -> None:
         if pod := await self._mounting_pod(o):
             error = mount_error("WorkspaceInUse", f"the Pod {pod} has mounted the workspace {o['metadata']['name']}")
-            error.remedy = "End its sandbox or unmount it first, or pass force=True."
+            error.remedy = "Suspend its sandbox or unmount it first, or pass force=True."
             raise error
 
     async def _mounting_pod(self, o: Json) -> str | None:

@@ -20,6 +20,7 @@ from k8s_agent_sandbox.models import (
 from k8s_agent_sandbox.watcher.async_file_watcher import AsyncFileWatcher
 
 from ._failures import is_closed_locally
+from ._file_errors import with_watch_errors
 from ._paths import ListingConnector, check_names_file
 from ._runtime import Environment, Runtime, command_flags
 
@@ -81,8 +82,9 @@ class Watcher(AsyncFileWatcher):
         connector: Any = self.connector
         events: Any = super().watch(await connector._runtime.resolve(path), recursive)
         async with aclosing(events):
-            async for event in events:
-                yield event
+            with with_watch_errors(path):
+                async for event in events:
+                    yield event
 
 
 class _Process(AsyncProcessHandle):

@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
-from http import HTTPStatus
 from http.client import responses
 from typing import Any
 
@@ -30,7 +29,6 @@ from .._reasons import REMEDIES
 from .._scope import get_claim
 from .._types import Claim, Json
 from ._container import instance_of, sandboxd_status
-from ._report import FULL_REMEDY
 from ._request import is_copy
 from ._sdk import result_of
 from ._session import Session
@@ -64,12 +62,8 @@ def with_reasons() -> Iterator[None]:
     except sdk.SandboxClaimFailedError as error:
         raise mount_error("PodFailed", str(error)) from error
     except sdk.SandboxRequestError as error:
-        if error.status_code != HTTPStatus.INSUFFICIENT_STORAGE:
-            _name_refusal(error)
-            raise
-        full = mount_error("NoSpace", "the file was not written, because its mount is full")
-        full.remedy = FULL_REMEDY
-        raise full from error
+        _name_refusal(error)
+        raise
     except Exception as error:
         if (status := getattr(error, "status", None)) and (body := getattr(error, "body", None)):
             raise response_error(status, body) from error  # an ApiException of either Kubernetes client
@@ -77,7 +71,7 @@ def with_reasons() -> Iterator[None]:
 
 
 def _name_refusal(error: sdk.SandboxRequestError) -> None:
-    """The SDK reports even a missing file as a failure to communicate. Its adapters need the class and status_code."""
+    """The SDK reports even a refused token as a failure to communicate. Its adapters need the class and status_code."""
     if error.status_code in responses and error.response is not None:
         error.args = (f"{error.status_code} {responses[error.status_code]}: {error.response.url}",)
 

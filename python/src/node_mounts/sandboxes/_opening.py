@@ -245,7 +245,8 @@ class Opening:
         request = self._request
         if "volumeClaimTemplates" in claim["spec"]:
             message = f"these mounts need another Pod, which would delete the volumes of {request.name}"
-            raise invalid_argument("mounts", message, remedy="Pass the mounts that it has, or terminate() it first.")
+            remedy = "Pass the mounts that it has, or join it as it is with get_sandbox()."
+            raise invalid_argument("mounts", message, remedy=remedy)
         if not request.may_replace:
             message = f"{cause}, which needs a new Pod and would end the processes of {request.name}"
             raise mount_error("ReplacementRequired", message, cause.target) from None

@@ -28,7 +28,8 @@ def check_path(path: str) -> None:
 def check_names_file(path: str) -> None:
     """The SDK drops a final slash, and would write a file with the directory's name."""
     if path.endswith(("/", "/.")):
-        raise invalid_argument("path", f"{path!r} names a directory", remedy="Add the file's name, or call mkdir().")
+        remedy = "Add the file's name, or call files.mkdir()."
+        raise invalid_argument("path", f"{path!r} names a directory", remedy=remedy)
 
 
 class FilesCall:
@@ -45,7 +46,6 @@ class FilesCall:
         if "destination" in self._query:
             self.paths.append(self._query["destination"])
         self.follows_symlink = method not in ("POST", "DELETE")
-        self.expected_type = self._query["type"] if method == "GET" else None
         self._is_upload = method == "PUT"
         self.creates_files = method == "PUT" or self._action == COPY
 

@@ -14,7 +14,7 @@ REPORT_MARGIN = 5
 # The exit code of a command that has timed out, as in the SDK and timeout(1).
 TIMED_OUT = 124
 # Not every node can grow a mounted filesystem.
-FULL_REMEDY = "Delete some files, or call suspend() and then create_sandbox() with a larger size=."
+FULL_REMEDY = "Delete some files. To enlarge a workspace, call suspend(), and create_sandbox() with a larger size=."
 
 
 def monitor_environment(entries: Entries, timeout: float) -> dict[str, str]:

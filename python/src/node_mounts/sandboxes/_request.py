@@ -69,6 +69,14 @@ def check_can_sleep(entries: Entries, workdir: str | None, spec: Json) -> None:
         raise invalid_argument("volume_claim_templates", "sleep would delete the claim's volumes", remedy=remedy)
 
 
+def can_sleep(entries: Entries, workdir: str | None, spec: Json) -> bool:
+    try:
+        check_can_sleep(entries, workdir, spec)
+    except NodeMountsError:
+        return False
+    return True
+
+
 def claim_spec(
     warmpool: str,
     lifetime: int,
@@ -140,9 +148,7 @@ class Request:
 
     def joining(self, claim: Json) -> Self:
         """Adopts the idle timeout of a running sandbox, which would otherwise stay awake for this call's lifetime."""
-        try:
-            check_can_sleep(self.entries(), self.workdir, self.spec)
-        except NodeMountsError:
+        if not can_sleep(self.entries(), self.workdir, self.spec):
             return self
         return replace(self, idle_timeout=self.idle_timeout or idle_timeout_of(claim))
 

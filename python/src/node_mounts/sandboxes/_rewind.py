@@ -106,7 +106,7 @@ class Rewind:
     def _busy_error(self, running: Sequence[Process], target: str) -> NodeMountsError:
         error = mount_error("WorkspaceBusy", f"processes use the workspace: {_describe(running)}", target)
         if self._stop_processes:
-            error.remedy = "SIGKILL has not ended them. End the sandbox, and rewind in the next one."
+            error.remedy = "SIGKILL has not ended them. Suspend the sandbox, and repeat the call."
         else:
             error.remedy = "Pass stop_processes=True to end them, or wait until they have finished."
         return error

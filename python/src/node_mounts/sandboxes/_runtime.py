@@ -9,12 +9,11 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from http import HTTPStatus
 from typing import Any, TypeVar
 
 import grpc
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError, SandboxRequestError
+from k8s_agent_sandbox.exceptions import SandboxNotReadyError, SandboxPortForwardError
 from k8s_agent_sandbox.models import ExecutionResult
 from pydantic import SecretStr
 
@@ -35,6 +34,7 @@ from ._failures import (
     warn_of_lost_copies,
     with_reasons,
 )
+from ._file_errors import check_length, with_file_errors
 from ._paths import FILES_ENDPOINT, FilesCall, check_path
 from ._report import REPORT_MARGIN, apply_report, monitor_environment
 from ._sdk import ports_of, result_of
@@ -170,17 +170,10 @@ class Runtime:
             return await self._request(method, endpoint, *args, **options)
         call = FilesCall(method, endpoint)
         plan = await self._plan(call.paths, call.follows_symlink)
-        try:
+        with with_file_errors(call.paths):
             response = await self._request(
                 method, call.endpoint_with(plan["paths"], plan.get("mode")), *args, **options
             )
-        except SandboxRequestError as error:
-            if call.expected_type and error.status_code == HTTPStatus.CONFLICT:
-                remedy = "Call files.read() for a file, and files.list() for a directory."
-                raise invalid_argument(
-                    "path", f"{call.paths[0]!r} is not a {call.expected_type}", None, remedy
-                ) from None
-            raise
         if call.creates_files and "chown" in plan:
             result = await self.run_tool(["runtime", "chown", "--", *plan["chown"]], PREPARE_TIMEOUT)
             if result.exit_code != 0:
@@ -200,6 +193,7 @@ class Runtime:
         """Prepares for a call for files, and returns a filesPlan of internal/sandbox."""
         for path in paths:
             check_path(path)
+            check_length(path)
         flags = [f"--no-follow={not follows_symlink}", *(f"--resolve={path}" for path in paths)]
         plan: Json = json.loads(await self.prepare(flags=flags))
         return plan

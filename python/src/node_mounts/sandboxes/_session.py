@@ -21,6 +21,7 @@ from .._types import ArchiveSummary, Checkpoint, Claim, Diff, Json, Loss, Output
 from ._container import instance_of
 from ._lease import Lease, has_ended, has_expired
 from ._owners import bindings_of, check_user
+from ._remedies import correct_remedy, unmount_refusal, workspace_is_gone
 from ._request import (
     STARTING_LABEL,
     WORKDIR_LABEL,
@@ -188,7 +189,7 @@ class Session:
             metadata: Json = (await api.get(WORKSPACES, self.claim.namespace, known["name"]))["metadata"]
             if known.get("uid") in (None, metadata["uid"]) and "deletionTimestamp" not in metadata:
                 return metadata
-        raise mount_error("WorkspaceNotFound", f"the sandbox's workspace {known['name']} was deleted", target)
+        raise workspace_is_gone(known["name"], target)
 
     async def wake(self, timeout: float | None = None) -> None:
         """Restarts the idle timeout. If the sandbox sleeps, it gets another claim, or joins that of another client."""
@@ -310,8 +311,13 @@ class Session:
         return partial(self._add, mounts, wait)
 
     async def _add(self, mounts: Sequence[Mount], wait: Wait) -> None:
-        _, commits, _, losses, _ = await wait()
         added = {mount.target: mount.to_dict() for mount in mounts}
+        try:
+            _, commits, _, losses, _ = await wait()
+        except MountError as error:
+            entries = {**(self.entries or self.request.entries()), **added}
+            correct_remedy(error, entries, self._workdir or self.request.workdir, self.lease.object["spec"])
+            raise
         for target, commit in commits.items():  # in place of the name of a branch
             added[target]["git"]["commit"] = commit
         self.entries = self.entries | added
@@ -319,10 +325,8 @@ class Session:
         self.changes_lost = self.changes_lost | dict(losses)
 
     async def unmount(self, targets: Sequence[str], timeout: float) -> None:
-        if self._workdir in targets:
-            raise invalid_argument("targets", "it is the workdir", self._workdir, "Call terminate() instead.")
-        if ROOT_TARGET in targets:
-            raise invalid_argument("targets", "it is the root", ROOT_TARGET, "Call terminate() instead.")
+        if fixed := [target for target in targets if target in (self._workdir, ROOT_TARGET)]:
+            raise unmount_refusal(fixed[0], self.entries, self._workdir, self.lease.object["spec"])
         known = self.required.union(self.entries)
         await self.notice_sleep(timeout)
         if self.can_wake and self.lease.seems_over and await self.running_claim(timeout):

@@ -18,6 +18,7 @@ from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
 
 from .._sync import run_blocking
+from ._file_errors import with_watch_errors
 from ._paths import ListingConnector, check_names_file
 from ._runtime import Environment, Runtime, command_flags
 
@@ -69,7 +70,9 @@ class Watcher(FileWatcher):
     def watch(self, path: str = ".", recursive: bool = False) -> Iterator[FileEvent]:
         """Yields the changes in a directory."""
         connector: Any = self.connector
-        yield from super().watch(run_blocking(connector._runtime.resolve(path)), recursive)
+        resolved = run_blocking(connector._runtime.resolve(path))
+        with with_watch_errors(path):
+            yield from super().watch(resolved, recursive)
 
 
 class _Process(ProcessHandle):

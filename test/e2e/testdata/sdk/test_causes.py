@@ -80,6 +80,12 @@ def test_a_pod_that_may_yet_start_times_out_with_its_cause(sandboxes, cause):
             sandboxes.create_sandbox(pool, sandbox_ready_timeout=20)
 
 
+def test_an_empty_pool_needs_a_longer_timeout(sandboxes):
+    with changed_pool(lambda spec, _: spec["initContainers"][0].update(command=["sleep", "1000"])) as pool:
+        with fails("PodNotReady", "hint: The Pod may still be starting: pass a longer sandbox_ready_timeout="):
+            sandboxes.create_sandbox(pool, sandbox_ready_timeout=1)
+
+
 def test_a_claim_that_is_deleted_before_it_is_ready_has_a_reason(sandboxes, monkeypatch):
     wait = sandboxes.k8s_helper.wait_for_claim_ready
 
@@ -108,14 +114,14 @@ def test_a_timeout_a_full_workspace_and_its_holder_are_named(sandboxes, ada):
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
     with fails("CommandTimeout", "after 2 seconds.*commands.start"):
         sandbox.commands.run("sleep 1000", timeout=2)
-    with pytest.raises(RuntimeError, match="404 Not Found: .*/absent"):
+    with pytest.raises(FileNotFoundError, match="'absent' does not exist"):
         sandbox.files.read("absent")
     with pytest.warns(WorkspaceWarning, match="NoSpace"):
         assert "No space left" in sandbox.commands.run("cat /dev/zero >large").stderr
     with fails("NoSpace", "is full.*size="):
         sandbox.files.write("more", bytes(4 << 20))
     second = sandboxes.create_sandbox(POOL, user=ada.name)
-    with fails("WorkspaceInUse", f"{sandbox.get_pod_name()}.*end that sandbox"):
+    with fails("WorkspaceInUse", f"{sandbox.get_pod_name()}.*suspend.. that sandbox"):
         second.mount(ada.app, timeout=20)
 
 

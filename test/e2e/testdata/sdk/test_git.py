@@ -1,5 +1,6 @@
 """Follows docs/guides/use-git.md, with the Git servers of sdk_git_test.go in place of github.com."""
 
+import asyncio
 import io
 import json
 import os
@@ -8,8 +9,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lab import CONNECTION, NAMESPACE, POOL, kubectl, output
-from node_mounts import Client, Workspace, WorkspaceWarning
+from lab import CONNECTION, NAMESPACE, OPTIONS, POOL, claims, kubectl, output
+from node_mounts import Client, GitError, Workspace, WorkspaceWarning
+from node_mounts.sandboxes import AsyncSandboxClient, _upstream
+from test_hints import hint
 
 SERVER, HOSTILE, TOKEN = (os.environ[name] for name in ("GIT_SERVER", "HOSTILE_SERVER", "GIT_TOKEN"))
 # app contains the submodule lib, which contains the submodule inner.
@@ -75,13 +78,60 @@ def test_the_page_works_as_printed(page, start):
     page.on_server(UPSTREAM_MOVES)
     page.run(page.push)
     assert page.on_server("git -C app.git log --format=%an:%s main...fix") == "Ada Lovelace:Fix the README"
-    with pytest.warns(WorkspaceWarning, match="UpstreamChanges"):
+    with hint("call the sandbox's patch_against()"):
         sandbox.patch(io.BytesIO())
     assert page.right_patch() == ["1", "0", "README.md"]
 
     page.on_server("cd app.git; commit NEWS")
     output(sandbox, "git pull --no-rebase origin main && echo uncommitted >new && rm NEWS")
     assert page.right_patch() == ["0", "4", "NEWS", "1", "0", "README.md", "1", "0", "new"]
+
+
+def test_the_fork_for_a_patch_gets_no_keys_and_leaves_nothing(page, ada, monkeypatch):
+    sandbox = page.run(page.create)
+    sandbox.mount(Workspace("agent", "home", size="16Mi"))
+    output(sandbox, "echo secret >/home/agent/key")
+    page.on_server(UPSTREAM_MOVES)
+    page.run(page.push)
+    # Git runs this filter for the new file, and fails if the fork has another mount or a key.
+    isolated = 'test ! -e /home/git -a ! -e /home/agent/key && test -z "$GIT_CONFIG_COUNT" && cat'
+    output(sandbox, f"git config filter.spy.clean '{isolated}'; git config filter.spy.required true")
+    output(sandbox, "git config filter.spy.smudge cat; echo 'spy filter=spy' >.git/info/attributes; echo work | tee new >spy")
+    state = "python3 -c \"import pathlib; print(sorted((p, p.stat().st_mtime_ns) for p in pathlib.Path().rglob('*')))\""
+    before = output(sandbox, state), sandbox.instance_id(), ada.workspaces()
+
+    def check_nothing_is_left():
+        assert (output(sandbox, state), sandbox.instance_id(), ada.workspaces()) == before
+        assert len(claims()) == 1
+
+    with pytest.raises(GitError, match="RefNotFound.*origin/typo"):
+        sandbox.patch_against("none.patch", "origin/typo")
+    with pytest.raises(FileNotFoundError):
+        sandbox.patch_against("absent/fix.patch", "origin/main")
+    with hint("Pass the target= of a repository"):
+        sandbox.patch_against("none.patch", "origin/main", target="agent")
+    sandbox.patch(io.BytesIO(), target="agent")
+    assert os.listdir() == []
+    check_nothing_is_left()
+
+    async def cancel(*_):
+        asyncio.current_task().cancel()
+        await asyncio.Event().wait()
+
+    async def main():
+        async with AsyncSandboxClient(**OPTIONS) as client:
+            twin = await client.get_sandbox(sandbox.claim_name)
+            with monkeypatch.context() as patch, pytest.raises(asyncio.CancelledError):
+                patch.setattr(_upstream, "_run_git", cancel)
+                await asyncio.create_task(twin.patch_against("none.patch", "origin/main"))
+            check_nothing_is_left()
+            await twin.suspend()
+            await twin.patch_against("fix.patch", "origin/main")
+
+    asyncio.run(main())
+    assert (claims(), ada.workspaces()) == ([], before[-1])
+    changed = page.on_server(f"git -C app.git apply --check --numstat {Path.cwd()}/fix.patch").split()
+    assert changed[:6] == ["1", "0", "README.md", "1", "0", "new"]
 
 
 def test_git_works_after_a_resume_a_rewind_and_a_fork(page):
