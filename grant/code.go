@@ -80,7 +80,7 @@ func agentCodes() []CodeInfo {
 		},
 		{
 			Code: CodeInvalidSource, Meaning: "The source or the revision has the wrong format for its kind, the source escapes the shared volume or overlaps the store, its server's address is denied, the bucket does not exist, or the image has no files.",
-			Remedy: "Write the source in the format of its kind; a git grant also needs a full commit id, and a denied Git server the chart value kinds.git.allow.",
+			Remedy: "Write the source in the format of its kind; a git grant also needs a full commit id.",
 		},
 		{
 			Code: CodeInvalidTarget, Meaning: "The target is not a valid directory name, or it equals, contains or is inside the target of another entry.",

@@ -107,7 +107,8 @@ func noPodError(claim *unstructured.Unstructured) error {
 	conditions, _, _ := unstructured.NestedSlice(claim.Object, "status", "conditions")
 	for _, c := range conditions {
 		if condition, _ := c.(map[string]any); condition["type"] == "Ready" {
-			cause, reason = podinfo.Quote(fmt.Sprint(condition["message"])), fmt.Sprint(condition["reason"])
+			cause = podinfo.Quote(fmt.Sprint(condition["message"]))
+			reason = fmt.Sprint(condition["reason"])
 		}
 	}
 	hint := "remove that cause, or check the sandbox's pool and its template"

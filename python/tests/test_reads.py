@@ -110,7 +110,7 @@ def test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it(either: Client,
 @pytest.mark.parametrize("workspace", [[{"files": PULLED}, {"files": PULLED | {"own": ""}}]], indirect=True)
 def test_a_comparison_across_a_pull_warns(either: Client, served: Cluster, workspace: str) -> None:
     problem = """the changes in "./" may include upstream's"""
-    with pytest.warns(WorkspaceWarning, match=f"(?s)UpstreamChanges.*{workspace}: {problem}.*since="):
+    with pytest.warns(WorkspaceWarning, match=f"(?s)UpstreamChanges.*{workspace}: {problem}.*patch_against"):
         assert problem in str(either.diff(workspace=workspace, user="ada").warning)
     with pytest.warns(WorkspaceWarning, match="UpstreamChanges"):
         assert problem in str(either.patch(io.BytesIO(), workspace=workspace, user="ada").warning)

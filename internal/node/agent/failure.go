@@ -35,6 +35,11 @@ func (f *failure) nextAction() time.Time {
 	return f.retryAt
 }
 
+// waitsForStore reports whether the mount waits for the store itself, or for a workspace's lock in it.
+func (f *failure) waitsForStore() bool {
+	return f.code == grant.CodeWorkspaceInUse || f.code == grant.CodeStoreUnavailable
+}
+
 // recordFailure records that an attempt to mount m failed with err, and schedules the retry. Watch events do
 // not shorten the backoff, because every status write causes one.
 func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {

@@ -111,7 +111,7 @@ func (r *reconciler) pendingMounts() (pending map[string]string, timeout time.Du
 		f := m.failure
 		switch {
 		case m.inJournal(): // a mount that is being replaced is reported as dead
-		case f != nil && (f.code == grant.CodeWorkspaceInUse || f.code == grant.CodeStoreUnavailable):
+		case f != nil && f.waitsForStore():
 			// The previous Pod's final save and an outage are usually short, so wait a moment before reporting them.
 			add(m.target, f.message, progressDelay-r.cfg.Clock.Since(f.since))
 		case f != nil && f.code.Transient():
