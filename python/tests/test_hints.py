@@ -31,6 +31,7 @@ FOLLOWED_ELSEWHERE = {
     "take_over() as the error shows": "test_one_call_continues_a_sandbox_whose_node_is_lost",
     "call this object's unmount() for that Secret": "test_a_secret_stays_withdrawn_until_a_call_mounts_it",
     "promote() with that workspace as target=": "test_a_promotion_names_the_workspaces_that_it_leaves_behind",
+    "with read() or export()": "test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it",
 }
 # Parts of the hints whose cause no Python test can provoke, or that no call can follow, and why.
 NOT_FOLLOWED = {
@@ -68,7 +69,8 @@ def hints_with_calls() -> Iterator[str]:
 
 
 def test_each_hint_that_names_a_call_has_a_test() -> None:
-    tests = "".join(file.read_text() for file in [REPOSITORY / __file__, *SANDBOX_TESTS.glob("test_*.py")])
+    files = [*REPOSITORY.glob("python/tests/test_*.py"), *SANDBOX_TESTS.glob("test_*.py")]
+    tests = "".join(file.read_text() for file in files)
     parts = [*re.findall(r'with hint\("([^"]+)"\)', tests), *FOLLOWED_ELSEWHERE, *NOT_FOLLOWED]
     hints = list(hints_with_calls())
     assert [text for text in hints if not any(part in text for part in parts)] == []
