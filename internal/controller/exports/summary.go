@@ -15,7 +15,7 @@ func (r *read) summarize(summary diff.Summary) {
 	}
 	problems := summary.Problems
 	if summary.Missing.Count > 0 {
-		problems = append(problems, "the patch lacks the changes of "+quotePaths(summary.Missing))
+		problems = append(problems, "the patch omits "+quotePaths(summary.Missing))
 	}
 	if len(problems) > 0 {
 		r.result.Incomplete = strings.Join(problems, "; ")

@@ -444,15 +444,15 @@ func TestTheStatusReportsWhyARepositoryCannotBeFetched(t *testing.T) {
 	commit, private := n.repository("commit"), n.repository("private")
 	commit.Revision = strings.Repeat("b", 40)
 	private.Source = "https://10.255.255.1.nip.invalid/x.git"
-	metadata := n.repository("metadata")
-	metadata.Source = "https://169.254.169.254/x.git"
-	p.Grant(commit, private, metadata, n.repository("good"))
+	loopback := n.repository("loopback")
+	loopback.Source = "https://127.0.0.2/x.git"
+	p.Grant(commit, private, loopback, n.repository("good"))
 	st := n.awaitStatus(p, anyStatus)
 	if !slices.Equal(st.Mounted, []string{"good"}) {
 		t.Errorf("the first status is %+v", st)
 	}
 	for target, want := range map[string][2]string{
-		"commit": {"MOUNT_FAILED", "does not have this commit"}, "metadata": {"INVALID_SOURCE", "is not allowed on this node"},
+		"commit": {"MOUNT_FAILED", "does not have this commit"}, "loopback": {"INVALID_SOURCE", "is not allowed on this node"},
 		"private": {"MOUNT_FAILED", "cannot be resolved"},
 	} {
 		if !failedWith(target, want[0])(st) || !strings.Contains(st.Messages[target], want[1]) {

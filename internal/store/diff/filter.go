@@ -13,8 +13,8 @@ import (
 type Filter int
 
 const (
-	// WithoutIgnored compares what `git add -A` would add in each view. A file that only one of them leaves out is
-	// added or deleted, even if it has not changed.
+	// WithoutIgnored compares what `git add -A` would add in each view. A file that stops being ignored is added, and
+	// an ignored one that stops being tracked is deleted, even if it has not changed.
 	WithoutIgnored Filter = iota
 	// Everything leaves out nothing.
 	Everything
@@ -61,6 +61,8 @@ type selection struct {
 	kept pair
 	// leftOut is the status of the later node or, if there is none, of the earlier one.
 	leftOut worktree.Status
+	// isNewlyIgnored is set if the earlier node is left out only because the later one is.
+	isNewlyIgnored bool
 }
 
 func (s selection) isEmpty() bool { return s.kept.before == nil && s.kept.after == nil }
@@ -81,13 +83,18 @@ func (t trees) selectFrom(ctx context.Context, p pair) (s selection, err error) 
 	if s.leftOut, err = t.to.Status(ctx, p.after); err != nil || s.leftOut.Cause == worktree.NotLeftOut {
 		return s, err
 	}
-	if s.kept.before != nil && !p.isDir() {
-		// Only an index shows that a file is no longer tracked.
-		if hasIndex, err := t.to.HasIndex(ctx, p.path); !hasIndex {
-			return selection{kept: p}, err
-		}
-	}
 	s.kept.after = nil
+	if s.kept.before == nil || p.isDir() {
+		return s, nil
+	}
+	// The file has become ignored. If it was untracked, the clone to which a patch is applied may never have had it.
+	if wasTracked, err := t.from.IsTracked(ctx, p.before); !wasTracked {
+		return selection{leftOut: s.leftOut, isNewlyIgnored: true}, err
+	}
+	// Only an index shows that a file is no longer tracked.
+	if hasIndex, err := t.to.HasIndex(ctx, p.path); !hasIndex {
+		return selection{kept: p}, err
+	}
 	return s, nil
 }
 

@@ -152,6 +152,17 @@ func TestAPatchIsThatOfGitInOrdinaryCases(t *testing.T) {
 	}
 }
 
+func TestATurnThatIgnoresAnUntrackedFileDoesNotDeleteIt(t *testing.T) {
+	for _, start := range []string{"", "rm -rf .git; "} {
+		p := newProject(t, "put core.py one")
+		before := p.work(start + "put .env KEY; put local.json {}; put venv/python a")
+		text, summary := patch(t, before, p.work(`put .gitignore '.env\nlocal.json\nvenv\n'; put local.json KEY`), diff.WithoutIgnored)
+		git(t, p.dir+"/clone", text, "apply", "--index")
+		wantLines(t, slices.Sorted(maps.Keys(p.staged("clone", ".git/index"))), ".gitignore", "core.py")
+		wantLines(t, summary.LeftOut.First, ".env", "local.json", "venv/")
+	}
+}
+
 func TestWhatIsNotAppliedOfGitsFilesIsReported(t *testing.T) {
 	origin := newProject(t, ordinaryRepository)
 	const useBase = ", so only the rules of the Git base were applied"
@@ -286,7 +297,7 @@ func TestPatchesGiveTheTreeOfGitAddAfterRandomWork(t *testing.T) {
 				return missing
 			}
 			var previous *view.View
-			var missing []string
+			var missing, untracked []string
 			for turn := range 3 {
 				script := s.turn()
 				if turn == 2 { // the index does not show whether a file was renormalized before its last edit
@@ -295,11 +306,18 @@ func TestPatchesGiveTheTreeOfGitAddAfterRandomWork(t *testing.T) {
 				history += fmt.Sprintf("\n# turn %d\n%s", turn, script)
 				v := p.work(script)
 				if previous != nil && len(missing) == 0 {
-					apply("the last turn's patch", previous, v, nil)
+					now := p.added("work")
+					newlyIgnored := slices.DeleteFunc(untracked, func(name string) bool {
+						state := stateOf(p.dir + "/work/" + name)
+						return now[name] != "" || state.content == ""
+					})
+					apply("the last turn's patch", previous, v, newlyIgnored)
 				}
 				git(t, p.dir+"/clone", "", "read-tree", "HEAD")
 				missing = apply("the whole patch", v.Base(), v, nil)
 				previous = v
+				tracked := p.staged("work", ".git/index")
+				untracked = slices.DeleteFunc(slices.Collect(maps.Keys(p.staged("clone", ".git/index"))), func(name string) bool { return tracked[name] != "" })
 			}
 		})
 	}

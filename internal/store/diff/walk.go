@@ -187,7 +187,7 @@ func (w *walker) compareFiles(ctx context.Context, dir directory, p pair) (err e
 		}
 	}
 	s, err := w.trees.selectFrom(ctx, p)
-	isUnchangedAndLeftOut := isSame && s.isEmpty()
+	isUnchangedAndLeftOut := isSame && s.isEmpty() && !s.isNewlyIgnored
 	if err != nil || isUnchangedAndLeftOut {
 		return err
 	}

@@ -155,6 +155,18 @@ func (t *Tree) Status(ctx context.Context, n *view.Node) (Status, error) {
 	})
 }
 
+// IsTracked reports whether a file is in the index or, without an index, in the base.
+func (t *Tree) IsTracked(ctx context.Context, file *view.Node) (bool, error) {
+	if t.base == t || !file.IsStored() {
+		return true, nil
+	}
+	parent, err := t.parent(ctx, file.Path)
+	if err != nil {
+		return false, err
+	}
+	return t.isTracked(ctx, parent, file.Path, false)
+}
+
 // IsGitlink reports whether a directory is a submodule or a nested repository, of which Git records only the commit.
 func (t *Tree) IsGitlink(ctx context.Context, dir *view.Node) (bool, error) {
 	return withFallback(ctx, t, func() (bool, error) {

@@ -39,7 +39,11 @@ git add --all
 git write-tree >.git/node-mounts-work
 git read-tree --reset -u "$base"
 """
-_SHOW_WORK = 'git read-tree --reset -u "$(cat .git/node-mounts-work)"'
+# Checks out the work again, and lists the ignored paths. The patch cannot name those, because they have not changed.
+_SHOW_WORK = """
+git read-tree --reset -u "$(cat .git/node-mounts-work)"
+git ls-files -z --others --ignored --exclude-standard --directory --no-empty-directory
+"""
 
 # The reason, the message and the remedy for each exit status.
 _FAILURES: dict[int, tuple[Reason, str, str]] = {
@@ -79,9 +83,10 @@ async def patch_against(
     try:
         await _run_git(fork._runtime, _SHOW_UPSTREAM, upstream.strip(), remaining())
         base = await fork._session.checkpoint(None, None, remaining())
-        await _run_git(fork._runtime, _SHOW_WORK, upstream, remaining())
+        ignored = await _run_git(fork._runtime, _SHOW_WORK, upstream, remaining())
         summary: PatchSummary = await fork._session.patch(to, base, None, False, remaining())
-        return summary
+        paths = {*summary.ignored_paths, *filter(None, ignored.split("\0"))}
+        return replace(summary, ignored_paths=tuple(sorted(paths)))
     finally:
         await _end(claims, fork)
 
@@ -115,13 +120,14 @@ def _needed(mounts: Sequence[Mount], target: str) -> list[Mount]:
     return [mount for mount in mounts if mount.target == target or has_tools(mount)]
 
 
-async def _run_git(runtime: Runtime, script: str, upstream: str, timeout: float) -> None:
+async def _run_git(runtime: Runtime, script: str, upstream: str, timeout: float) -> str:
     environment = {"UPSTREAM": upstream}
     result = await runtime.run(_PRELUDE + script, max(1, timeout), None, environment, command_flags(None, None))
     if result.exit_code != 0:
         reason, message, remedy = _FAILURES.get(result.exit_code, _OTHER_FAILURE)
         message = message.format(upstream=upstream, stderr=_quote(result.stderr))
         raise GitError(reason, message, remedy, runtime.session.workdir())
+    return str(result.stdout)
 
 
 async def _end(claims: Claims, fork: Any) -> None:

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import subprocess
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,34 @@ def test_the_page_works_as_printed(page, start):
     page.on_server("cd app.git; commit NEWS")
     output(sandbox, "git pull --no-rebase origin main && echo uncommitted >new && rm NEWS")
     assert page.right_patch() == ["0", "4", "NEWS", "1", "0", "README.md", "1", "0", "new"]
+
+
+WORK = r"""
+printf 'dist/\n.env\n' >.gitignore
+mkdir dist; git mv NEWS dist/; echo KEY >.env; echo KEY >dist/untracked
+echo '*.bat text eol=crlf' >.gitattributes; printf 'a\r\n' >run.bat
+python3 -m venv --without-pip .venv; echo '*' >.venv/.gitignore
+"""
+
+
+def test_a_patch_and_an_archive_have_what_git_would_add(page):
+    sandbox = page.run(page.create)
+    output(sandbox, WORK)
+    left_out = (".env", ".git/", ".venv/", "dist/untracked")
+    want = output(sandbox, "cp .git/index /tmp; export GIT_INDEX_FILE=/tmp/index; git add -A; git ls-files -s")
+    page.on_server("git clone app.git clone")
+    with pytest.warns(WorkspaceWarning, match='ResultIncomplete.*"lib/"'):
+        assert sandbox.patch("whole.patch").ignored_paths == left_out
+    assert sandbox.patch_against("own.patch", "origin/main").ignored_paths == left_out
+    for name in ("whole", "own"):
+        apply = f"cd clone; git reset -q --hard; git apply --3way {Path.cwd()}/{name}.patch; git ls-files -s"
+        assert page.on_server(apply) == want
+
+    assert set(sandbox.archive("project.tar").ignored_paths) == {*left_out, "lib/.git", "lib/inner/.git"}
+    with tarfile.open("project.tar") as tar:
+        files = [member.name for member in tar if member.isfile()]
+    assert "lib/inner/NEWS" in files
+    assert [name for name in files if not name.startswith("lib/")] == re.findall("(?m)^100.*\t(.*)", want)
 
 
 def test_the_fork_for_a_patch_gets_no_keys_and_leaves_nothing(page, ada, monkeypatch):
