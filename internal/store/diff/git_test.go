@@ -163,6 +163,15 @@ func TestATurnThatIgnoresAnUntrackedFileDoesNotDeleteIt(t *testing.T) {
 	}
 }
 
+func TestATurnNamesASubmoduleOnlyIfThatHasChanged(t *testing.T) {
+	p := newProject(t, ordinaryRepository)
+	before := p.work("git submodule update --init")
+	_, summary := patch(t, before, p.work("rule .gitignore '*.log'"), diff.WithoutIgnored)
+	wantLines(t, summary.Missing.First)
+	_, summary = patch(t, before, p.work("cd deps/dep; git commit --allow-empty -m a; cd ..; git add dep"), diff.WithoutIgnored)
+	wantLines(t, summary.Missing.First, "deps/dep/")
+}
+
 func TestWhatIsNotAppliedOfGitsFilesIsReported(t *testing.T) {
 	origin := newProject(t, ordinaryRepository)
 	const useBase = ", so only the rules of the Git base were applied"

@@ -258,6 +258,11 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 			return err
 		}
 	}
+	if why == Gitlink && isSame && s.kept.hasBoth() { // the outer repository's rules do not apply inside it
+		if differs, err := worktree.IndexesDiffer(ctx, w.trees.from, w.trees.to, p.path); !differs || err != nil {
+			return err
+		}
+	}
 	switch {
 	case why != "" && isShown:
 		return w.report(parent.omission(p, why))

@@ -26,8 +26,13 @@ func MayDiffer(ctx context.Context, from, to *Tree, before, after *view.Node) (b
 	if !isInBase && !hasSameRules(a, b) {
 		return true, nil
 	}
-	x, nameX, errX := from.indexOf(ctx, before.Path)
-	y, nameY, errY := to.indexOf(ctx, after.Path)
+	return IndexesDiffer(ctx, from, to, after.Path)
+}
+
+// IndexesDiffer reports whether the indexes of two trees have other paths or IDs at a path or beneath it.
+func IndexesDiffer(ctx context.Context, from, to *Tree, name string) (bool, error) {
+	x, nameX, errX := from.indexOf(ctx, name)
+	y, nameY, errY := to.indexOf(ctx, name)
 	if x == y {
 		return false, errors.Join(errX, errY)
 	}
