@@ -71,7 +71,7 @@ func (a *archiver) selects(ctx context.Context, n *view.Node) (bool, error) {
 	case leadsToTop && status.Cause == worktree.InGit:
 		return false, fmt.Errorf("%.200q is in no archive, because %s", status.Top, layer.GitDirectory)
 	case leadsToTop && !isKept:
-		return false, fmt.Errorf("%.200q is ignored by Git: include the ignored files", status.Top)
+		return false, fmt.Errorf("%.200q is ignored by Git: pass ignored=True or --ignored", status.Top)
 	case leadsToTop:
 		return true, nil
 	case !isKept:

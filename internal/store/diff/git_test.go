@@ -166,9 +166,11 @@ func TestATurnThatIgnoresAnUntrackedFileDoesNotDeleteIt(t *testing.T) {
 func TestATurnNamesASubmoduleOnlyIfThatHasChanged(t *testing.T) {
 	p := newProject(t, ordinaryRepository)
 	before := p.work("git submodule update --init")
-	_, summary := patch(t, before, p.work("rule .gitignore '*.log'"), diff.WithoutIgnored)
+	_, summary := patch(t, before, p.work("rule .gitignore '*.log'; rule .git/modules/deps/dep/info/exclude out; put deps/dep/out a"), diff.WithoutIgnored)
 	wantLines(t, summary.Missing.First)
-	_, summary = patch(t, before, p.work("cd deps/dep; git commit --allow-empty -m a; cd ..; git add dep"), diff.WithoutIgnored)
+	_, summary = patch(t, before, p.work("put deps/dep/work a"), diff.WithoutIgnored)
+	wantLines(t, summary.Missing.First, "deps/dep/")
+	_, summary = patch(t, before, p.work("cd deps/dep; rm work; git commit --allow-empty -m a; cd ..; git add dep"), diff.WithoutIgnored)
 	wantLines(t, summary.Missing.First, "deps/dep/")
 }
 

@@ -2,6 +2,7 @@ package diff
 
 import (
 	"context"
+	"errors"
 	"path"
 	"strings"
 
@@ -258,8 +259,8 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 			return err
 		}
 	}
-	if why == Gitlink && isSame && s.kept.hasBoth() { // the outer repository's rules do not apply inside it
-		if differs, err := worktree.IndexesDiffer(ctx, w.trees.from, w.trees.to, p.path); !differs || err != nil {
+	if why == Gitlink && s.kept.hasBoth() {
+		if isSame, err := w.isSameGitlink(ctx, dir); isSame || err != nil {
 			return err
 		}
 	}
@@ -280,6 +281,24 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 		}
 	}
 	return w.walk(ctx, dir)
+}
+
+// isSameGitlink reports whether both views have a submodule or a nested repository with the same recorded commit, and
+// with no change that its own rules keep.
+func (w *walker) isSameGitlink(ctx context.Context, dir directory) (bool, error) {
+	wasGitlink, errBefore := w.trees.from.IsGitlink(ctx, dir.before)
+	isGitlink, errAfter := w.trees.to.IsGitlink(ctx, dir.after)
+	hasOtherCommit, errIndexes := worktree.IndexesDiffer(ctx, w.trees.from, w.trees.to, dir.path)
+	if err := errors.Join(errBefore, errAfter, errIndexes); !wasGitlink || !isGitlink || hasOtherCommit || err != nil {
+		return false, err
+	}
+	errChanged := errors.New("the repository has a change")
+	probe := walker{views: w.views, filter: w.filter, trees: w.trees, emit: func(change) error { return errChanged }}
+	err := probe.walk(ctx, dir)
+	if errors.Is(err, errChanged) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 func (p pair) whyNotEntered() layer.Reason {
