@@ -46,10 +46,10 @@ func callReasons() []pythonReason {
 		{"ConcurrentChange", "Another call has changed the same target or history during the wait.", "Do not change one thing from two places at once. Repeat the call if you still need it."},
 		{"CheckpointsDropped", "The workspace's history has exceeded its budget, so some checkpoints were deleted.", "Raise history_budget=, or pin() the checkpoints that you need."},
 		{"UpstreamChanges", "A diff or a patch may include changes that Git has brought in, as with a pull.", "For a patch that applies upstream, call the sandbox's patch_against() with the branch that was pulled, such as origin/main."},
-		{"ResultIncomplete", "A diff, a patch or an archive may lack changes that Git would include.", "Get the files that the message names with read() or export()."},
+		{"ResultIncomplete", "A diff, a patch or an archive may lack changes that Git would include.", "Check what the message names. archive() has the files that a patch omits, and Client.read() gets any one file."},
 		{"NameTaken", "A snapshot of something else has this name.", "Pass another name=. To delete that snapshot, call delete_snapshot() first."},
 		{"RefNotFound", "The repository has no branch or tag with this name, or is empty.", "Correct ref=, or pass a commit's full ID. To an empty repository, push a first commit."},
-		{"RefAmbiguous", "The repository has both a branch and a tag with this name.", "Start ref= with refs/heads/ or refs/tags/."},
+		{"RefAmbiguous", "The name may mean two commits, as when the repository has both a branch and a tag with it.", "Start ref= with refs/heads/ or refs/tags/."},
 		{"GitMissing", "The client cannot run git, which resolves a branch or a tag, or a sandbox cannot run it for a patch.", "Install git, or pass a commit's full ID."},
 		{"GitFailed", "The client's git cannot read the repository's branches and tags, or a sandbox's git has failed to prepare a patch.", "Check the URL and the client's access to the repository, or pass a commit's full ID."},
 	}

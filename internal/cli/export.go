@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -208,6 +209,9 @@ ignores. It never includes .git. Nothing is written unless the transfer is compl
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := output.check(); err != nil {
 				return err
+			}
+			if suffix := strings.ToLower(filepath.Ext(string(output))); slices.Contains([]string{".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip"}, suffix) {
+				return cmdline.Usage(fmt.Errorf("an archive is a plain tar, and no %s file", suffix), "name it .tar, or omit -o and pipe it into gzip")
 			}
 			dir := strings.Join(args[o.sourceArgs():], "")
 			return o.read(cmd, args, func(ctx context.Context, op *operation, e client.Export) error {

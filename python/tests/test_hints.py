@@ -31,7 +31,7 @@ FOLLOWED_ELSEWHERE = {
     "take_over() as the error shows": "test_one_call_continues_a_sandbox_whose_node_is_lost",
     "call this object's unmount() for that Secret": "test_a_secret_stays_withdrawn_until_a_call_mounts_it",
     "promote() with that workspace as target=": "test_a_promotion_names_the_workspaces_that_it_leaves_behind",
-    "with read() or export()": "test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it",
+    "archive() has the files that a patch omits": "test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it",
 }
 # Parts of the hints whose cause no Python test can provoke, or that no call can follow, and why.
 NOT_FOLLOWED = {

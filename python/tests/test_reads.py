@@ -91,6 +91,8 @@ def test_an_archive_has_the_unchanged_files_and_no_ignored_ones(either: Client, 
     assert "run.log" in members(ignored=True)[0]
     with pytest.raises(MountError, match="FileNotFound"):
         members("missing")
+    with pytest.raises(InvalidArgumentError, match="plain tar"):
+        either.archive("project.tar.gz", workspace=workspace, user="ada")
 
 
 FILTERED = {".gitattributes": "*.bin filter=lfs\n", "model.bin": "weights", "README": "new\n"}
@@ -98,12 +100,12 @@ FILTERED = {".gitattributes": "*.bin filter=lfs\n", "model.bin": "weights", "REA
 
 @pytest.mark.parametrize("workspace", [[{"files": FILTERED}]], indirect=True)
 def test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it(either: Client, workspace: str) -> None:
-    with pytest.warns(WorkspaceWarning, match=r'(?s)ResultIncomplete.*"model.bin".*read\(\) or export\(\)'):
+    with pytest.warns(WorkspaceWarning, match=r'(?s)ResultIncomplete.*"model.bin".*archive\(\).*read\(\)'):
         assert '"model.bin"' in str(either.patch(patch := io.BytesIO(), workspace=workspace, user="ada").warning)
     assert b"+new" in patch.getvalue()
     assert b"weights" not in patch.getvalue()
     assert either.read("model.bin", workspace=workspace, user="ada") == b"weights"
-    either.export(tar := io.BytesIO(), workspace=workspace, user="ada")
+    either.archive(tar := io.BytesIO(), workspace=workspace, user="ada")
     assert b"weights" in tar.getvalue()
 
 

@@ -41,7 +41,6 @@ def clone_after(tmp_path: Path, work: str) -> Path:
         "git pull --no-rebase; mkdir dist; echo built >dist/app; git add -f dist; git mv mine moved",
         "git pull --rebase; (cd ../server; commit news later); git fetch",
         "commit shared conflict; git pull --no-rebase && exit 1; test -e .git/MERGE_HEAD",
-        "commit shared conflict; git pull --rebase && exit 1; test -e .git/REBASE_HEAD",
         "git pull --rebase; git switch --detach; touch .git/index.lock",
         "git pull --rebase; cd .git/hooks; echo 'touch ran' >post-index-change; chmod +x post-index-change",
     ],
@@ -60,6 +59,9 @@ def test_the_fork_shows_what_was_pulled_and_then_the_work(tmp_path: Path, work: 
     [
         ("", {"UPSTREAM": "origin/typo"}, "has no branch"),
         ("", {"UPSTREAM": "--all"}, "has no branch"),
+        ("git pull --rebase", {"UPSTREAM": "main"}, "is a local branch"),
+        ("git switch --detach", {"UPSTREAM": "HEAD"}, "is a local branch"),
+        ("commit shared conflict; git pull --rebase && exit 1; test -e .git/REBASE_HEAD", {}, "a rebase has stopped"),
         ("", {"PATH": "/absent"}, "cannot run git"),
         ("rm -rf .git", {}, "no Git repository"),
         ("git checkout --orphan other; commit other work", {}, "no commit in common"),

@@ -32,6 +32,7 @@ FIRST_BUSY_INTERVAL = 0.02
 MAX_BUSY_INTERVAL = 1.0
 # The default limit of `read`. A sandbox chooses the size of its files, and the result is in the caller's memory.
 MAX_READ_BYTES = 64 << 20
+COMPRESSED_SUFFIXES = (".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip")
 
 Options = dict[str, str | bytes]  # of the protocol
 
@@ -87,6 +88,9 @@ class Export:
         return PatchSummary(result.get("ignored", 0), result.get("message"), _ignored_paths(result))
 
     async def archive(self, to: Output, path: str, *, ignored: bool) -> ArchiveSummary:
+        if isinstance(to, str | os.PathLike) and Path(to).suffix.lower() in COMPRESSED_SUFFIXES:
+            remedy = "Pass a name that ends with .tar, or a stream from gzip.open."
+            raise invalid_argument("to", f"an archive is a plain tar, and no {Path(to).suffix} file", remedy=remedy)
         result = await self._download_to(to, "archive", _path_option(path) | _ignored_option(ignored))
         self._warn(result)
         return ArchiveSummary(_ignored_paths(result), result.get("message"))

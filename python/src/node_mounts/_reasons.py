@@ -260,7 +260,7 @@ REMEDIES = {
     "ConcurrentChange": "Do not change one thing from two places at once. Repeat the call if you still need it.",
     "CheckpointsDropped": "Raise history_budget=, or pin() the checkpoints that you need.",
     "UpstreamChanges": "For a patch that applies upstream, call the sandbox's patch_against() with the branch that was pulled, such as origin/main.",
-    "ResultIncomplete": "Get the files that the message names with read() or export().",
+    "ResultIncomplete": "Check what the message names. archive() has the files that a patch omits, and Client.read() gets any one file.",
     "NameTaken": "Pass another name=. To delete that snapshot, call delete_snapshot() first.",
     "RefNotFound": "Correct ref=, or pass a commit's full ID. To an empty repository, push a first commit.",
     "RefAmbiguous": "Start ref= with refs/heads/ or refs/tags/.",

@@ -234,7 +234,7 @@ class Sandbox(SdkSandbox):
     ) -> PatchSummary:
         """Writes a patch for `git apply` that omits the changes which a pull, a merge or a rebase has brought in.
 
-        `upstream` is the branch that was pulled, such as "origin/main". The patch has all committed and uncommitted
+        `upstream` is the remote's branch, such as "origin/main". The patch has all committed and uncommitted
         work outside submodules, and applies to the newest commit of `upstream` that the work contains. `patch`
         describes `to`.
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from .._errors import GitError, NodeMountsError, invalid_argument, warn
+from .._input import deadline_after
 from .._mounts import ROOT_TARGET, Mount, Workspace
 from .._pods import _quote
 from .._reasons import Reason
@@ -33,6 +34,8 @@ _SHOW_UPSTREAM = """
 test -e .git || exit 102
 git rev-parse --git-dir >/dev/null
 upstream=$(git rev-parse --quiet --verify --end-of-options "$UPSTREAM^{commit}") || exit 103
+case $(git rev-parse --symbolic-full-name "$UPSTREAM") in HEAD | refs/heads/*) exit 105 ;; esac
+test ! -e .git/rebase-merge -a ! -e .git/rebase-apply || exit 106
 base=$(git merge-base "$upstream" HEAD $(git rev-parse --quiet --verify MERGE_HEAD)) || exit 104
 rm -f .git/index.lock .git/MERGE_HEAD
 git add --all
@@ -59,6 +62,16 @@ _FAILURES: dict[int, tuple[Reason, str, str]] = {
         "the sandbox's HEAD and {upstream!r} have no commit in common",
         "Pass what was pulled. In a shallow clone, run `git fetch --unshallow` first.",
     ),
+    105: (
+        "RefAmbiguous",
+        "{upstream!r} is a local branch, which may contain the work or lack what was pulled",
+        "Pass the remote's branch, such as origin/main, or a commit's ID.",
+    ),
+    106: (
+        "GitFailed",
+        "a rebase has stopped, so the files lack the commits that it has yet to apply",
+        "Run `git rebase --continue` or `git rebase --abort` in the sandbox.",
+    ),
 }
 _OTHER_FAILURE: tuple[Reason, str, str] = (
     "GitFailed",
@@ -72,7 +85,7 @@ async def patch_against(
 ) -> PatchSummary:
     if not isinstance(upstream, str) or not upstream.strip() or "\0" in upstream:
         raise invalid_argument("upstream", f"{upstream!r} is no branch", remedy='Pass a name such as "origin/main".')
-    deadline = time.monotonic() + timeout
+    deadline = deadline_after(timeout)
 
     def remaining() -> float:
         return deadline - time.monotonic()

@@ -102,7 +102,7 @@ def test_a_patch_and_an_archive_have_what_git_would_add(page):
     left_out = (".env", ".git/", ".venv/", "dist/untracked")
     want = output(sandbox, "cp .git/index /tmp; export GIT_INDEX_FILE=/tmp/index; git add -A; git ls-files -s")
     page.on_server("git clone app.git clone")
-    with pytest.warns(WorkspaceWarning, match='ResultIncomplete.*"lib/"'):
+    with pytest.warns(WorkspaceWarning, match='ResultIncomplete.*omits "lib/"'):
         assert sandbox.patch("whole.patch").ignored_paths == left_out
     assert sandbox.patch_against("own.patch", "origin/main").ignored_paths == left_out
     for name in ("whole", "own"):
