@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/url"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -43,7 +45,8 @@ same name is not changed unless this Pod is its only owner.
 For a bucket, the keys, the region and the endpoint come from the variables of the AWS CLI,
 or else from the AWS_PROFILE profile in ~/.aws. For other login methods, pipe in the output
 of the AWS CLI, as in the examples. -f also takes the CSV file of the AWS console, or the
-variables of its access portal. A renewal keeps the region, endpoint, KMS key and
+variables of its access portal. A region or endpoint in that file comes first, and a profile
+with another access key is ignored. A renewal keeps the region, endpoint, KMS key and
 --requester-pays unless you pass their flags.
 
 For an HTTPS repository, paste the token at the prompt, or pipe in the token or the output
@@ -75,6 +78,14 @@ No flag takes a credential, because it would end up in your shell's history.`,
 	return cmd
 }
 
+var (
+	// bucketAddress matches an ARN or a URL of a bucket, which must not be taken for a repository.
+	bucketAddress = regexp.MustCompile(`(?i)^(arn:|(s3[an]?|gs|az|abfss?|r2)://|https?://([^/]+\.)?` +
+		`(s3[.-]([^/]+\.)?amazonaws|console\.aws\.amazon|storage\.googleapis|r2\.cloudflarestorage)\.com(/|$))`)
+	// forgePage matches a page on a host whose repositories are all OWNER/NAME. The group is the repository.
+	forgePage = regexp.MustCompile(`^(https://(?:github\.com|bitbucket\.org|codeberg\.org)/[^/]+/[^/]+)/.`)
+)
+
 // purpose returns the mount that the Secret is for, and the function that reads its data.
 func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, string) (map[string][]byte, error), err error) {
 	if k.source == "" {
@@ -83,7 +94,11 @@ func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, stri
 	}
 	m = grant.Mount{Kind: grant.KindBucket, Source: usertext.Bucket(k.source), Target: "x", Mode: grant.ReadOnly}
 	read = k.readBucket
-	if first, _, _ := strings.Cut(m.Source, "/"); strings.Contains(first, ":") { // bucket names have no colon
+	if page := forgePage.FindStringSubmatch(m.Source); page != nil {
+		return m, nil, cmdline.Usage(fmt.Errorf("--source is the address of a web page, not of a repository: use %s", page[1]), "")
+	}
+	first, _, _ := strings.Cut(m.Source, "/")
+	if strings.Contains(first, ":") && !bucketAddress.MatchString(m.Source) { // bucket names have no colon
 		m.Kind, m.Source = grant.KindGit, usertext.Value(k.source)
 		m.Revision = anyCommit
 		read = k.readRepository
@@ -121,9 +136,13 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if m.Kind == grant.KindBucket {
 		keep = k.keptBucketKeys(cmd)
 	}
+	offered := string(data[awscreds.KeyEndpointURL])
 	renewed, err := writeSecret(cmd.Context(), s, pod, name, data, keep)
 	if err != nil {
 		return err
+	}
+	if m.Kind == grant.KindBucket {
+		printEndpoint(cmd.ErrOrStderr(), string(data[awscreds.KeyEndpointURL]), offered)
 	}
 	return printSecret(cmd.OutOrStdout(), s.podArgs(pod), m, name, renewed, data)
 }
@@ -138,13 +157,16 @@ func (k *secretOptions) keptBucketKeys(cmd *cobra.Command) []string {
 }
 
 // writeSecret creates or updates the Secret and reports whether it already existed. The keys in keep
-// retain their existing values.
+// retain their existing values, or stay absent.
 func writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte, keep []string) (renewed bool, err error) {
 	before, getErr := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	renewed = getErr == nil // EnsureSecret reports any error that matters
 	for _, key := range keep {
-		if renewed && before.Data[key] != nil {
+		switch {
+		case renewed && before.Data[key] != nil:
 			data[key] = before.Data[key]
+		case renewed:
+			delete(data, key)
 		}
 	}
 	err = client.EnsureSecret(ctx, s.core, pod, name, data)
@@ -152,6 +174,22 @@ func writeSecret(ctx context.Context, s *session, pod client.PodRef, name string
 		err = cmdline.WithHint(err, "the Secret was not changed: choose another name with --name")
 	}
 	return renewed, err
+}
+
+// printEndpoint prints the Secret's endpoint, and warns if a renewal has not taken the one that came with the keys.
+func printEndpoint(w io.Writer, stored, offered string) {
+	fmt.Fprintln(w, "Endpoint:", cmp.Or(redactURL(stored), "the cluster's default, normally AWS"))
+	if offered != "" && offered != stored {
+		fmt.Fprintf(w, "warning: the Secret keeps its endpoint, but your AWS configuration names %s: to change it, pass --endpoint-url\n", redactURL(offered))
+	}
+}
+
+// redactURL hides the password in an address.
+func redactURL(address string) string {
+	if parsed, err := url.Parse(address); err == nil {
+		address = parsed.Redacted()
+	}
+	return cmdline.Sanitize(address)
 }
 
 // printSecret prints the Secret's name and keys, never its values, and the command to run next.

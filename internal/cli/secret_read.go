@@ -102,23 +102,24 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 
 // locateBucket returns a bucket's keys, region and endpoint, by their keys in the Secret.
 func (c *credentialFlags) locateBucket(cmd *cobra.Command) (map[string]string, error) {
-	profile, err := awsconfig.Load()
-	if err != nil {
-		return nil, err
-	}
-	found := profile.Keys
-	switch {
-	case c.anonymous:
-		found = map[string]string{awscreds.KeyAnonymous: "true"}
-		profile.Region = "" // it says nothing about a public bucket
-	case c.file != "":
+	var given awsconfig.Profile
+	if c.file != "" {
 		text, err := readCredential(cmd.InOrStdin(), c.file)
 		if err != nil {
 			return nil, err
 		}
-		if found, err = awsconfig.ParseKeys(text); err != nil {
+		if given, err = awsconfig.Parse(text); err != nil {
 			return nil, cmdline.WithHint(err, exportCredentialsHint)
 		}
+	}
+	profile, err := awsconfig.Load(given)
+	if err != nil {
+		return nil, err
+	}
+	found := profile.Keys
+	if c.anonymous {
+		found = map[string]string{awscreds.KeyAnonymous: "true"}
+		profile.Region = "" // it says nothing about a public bucket
 	}
 	found[awscreds.KeyRegion] = cmp.Or(c.region, profile.Region)
 	found[awscreds.KeyEndpointURL] = profile.Endpoint

@@ -2,6 +2,7 @@ package awsconfig
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/csv"
 	"encoding/json"
 	"errors"
@@ -10,22 +11,22 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 )
 
-// ParseKeys returns the one access key in a decoded file, as in [Profile.Keys]. The file is the JSON of the AWS CLI,
-// the CSV of the console, or the variables or the profile of the access portal. No error quotes the file.
-func ParseKeys(text []byte) (map[string]string, error) {
-	var found []map[string]string
+// Parse returns the one access key in a decoded file, with the region and endpoint beside it. The file is the JSON of
+// the AWS CLI, the CSV of the console, or the variables or the profile of the access portal. No error quotes the file.
+func Parse(text []byte) (Profile, error) {
+	var found []Profile
 	for _, record := range records(text) {
-		if keys := keysOf(record); keys[awscreds.KeyAccessKeyID] != "" {
-			found = append(found, keys)
+		if p := profileOf(record); p.Keys[awscreds.KeyAccessKeyID] != "" {
+			found = append(found, p)
 		}
 	}
 	switch {
 	case len(found) == 0:
-		return nil, errors.New("the input has no access key ID: pass the JSON, the CSV or the variables that AWS gives you")
+		return Profile{}, errors.New("the input has no access key ID: pass the JSON, the CSV or the variables that AWS gives you")
 	case len(found) > 1:
-		return nil, errors.New("the input has several access keys: pass one, or omit -f and select a profile with AWS_PROFILE")
-	case found[0][awscreds.KeySecretAccessKey] == "":
-		return nil, errors.New("the input has no secret access key")
+		return Profile{}, errors.New("the input has several access keys: pass one, or omit -f and select a profile with AWS_PROFILE")
+	case found[0].Keys[awscreds.KeySecretAccessKey] == "":
+		return Profile{}, errors.New("the input has no secret access key")
 	}
 	return found[0], nil
 }
@@ -49,7 +50,11 @@ func records(text []byte) (all []map[string]string) {
 	// The colon in PowerShell's prefix would end the key.
 	if file, err := parseINI(strings.NewReplacer("$Env:", "", "$env:", "").Replace(string(text))); err == nil {
 		for _, section := range file.Sections() {
-			all = append(all, section.KeysHash())
+			record := section.KeysHash()
+			if endpoint := serviceEndpoint(file, record); endpoint != "" {
+				record["endpoint_url"] = endpoint
+			}
+			all = append(all, record)
 		}
 	}
 	return all
@@ -68,17 +73,21 @@ func jsonRecords(object map[string]any) (all []map[string]string) {
 	return append(all, record)
 }
 
-// keysOf picks the credentials from a record. Their names differ only in case, separators and prefixes, as in
-// AccessKeyId, "Access key ID" and "export AWS_ACCESS_KEY_ID".
-func keysOf(record map[string]string) map[string]string {
+// profileOf picks the credentials, the region and the endpoint from a record. Their names differ only in case,
+// separators and prefixes, as in AccessKeyId, "Access key ID" and "export AWS_ACCESS_KEY_ID".
+func profileOf(record map[string]string) Profile {
 	bare := strings.NewReplacer("export ", "", "set ", "", "aws_", "", "credential_", "", "_", "", "-", "", " ", "")
-	keys := map[string]string{}
+	values := map[string]string{}
 	for name, value := range record {
-		for _, key := range []string{awscreds.KeyAccessKeyID, awscreds.KeySecretAccessKey, awscreds.KeySessionToken, awscreds.KeyExpiration} {
-			if bare.Replace(strings.ToLower(name)) == bare.Replace(key) {
-				keys[key] = value
-			}
-		}
+		values[bare.Replace(strings.ToLower(name))] = value
 	}
-	return keys
+	keys := map[string]string{}
+	for _, key := range []string{awscreds.KeyAccessKeyID, awscreds.KeySecretAccessKey, awscreds.KeySessionToken, awscreds.KeyExpiration} {
+		keys[key] = values[bare.Replace(key)]
+	}
+	return Profile{
+		Keys:     keys,
+		Region:   cmp.Or(values["region"], values["defaultregion"]),
+		Endpoint: cmp.Or(values["endpointurls3"], values["endpointurl"]),
+	}
 }
