@@ -1,5 +1,5 @@
 // Package usertext cleans text as editors, shells and the clipboard deliver it. Every reader of a file or value that a
-// user has written calls it, so that all accept the same forms. The Python client's _input.py has the same rules.
+// user has written calls it, so that all accept the same forms. The Python client's _input.py cleans its arguments.
 package usertext
 
 import (

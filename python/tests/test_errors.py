@@ -61,6 +61,17 @@ def test_a_refusal_for_a_file_is_an_os_error(status: int, message: str | None, k
             assert error.status_code == error.response.status_code == status
 
 
+@pytest.mark.parametrize(
+    ("status", "named", "filenames"),
+    [(403, "'a' or 'ro/x'", ("a", "ro/x")), (404, "'a' or 'ro/x'", ("a", "ro/x")), (412, "'ro/x'", ("ro/x", None))],
+)
+def test_a_refused_move_names_each_path_that_may_be_the_cause(status: int, named: str, filenames: object) -> None:
+    with pytest.raises(OSError, match=f": {named} ") as caught, with_file_errors(["a", "ro/x"]):
+        raise SandboxRequestError("Failed to communicate", status, httpx.Response(status))
+    for error in (caught.value, pickle.loads(pickle.dumps(caught.value))):
+        assert (error.filename, error.filename2) == filenames
+
+
 @pytest.mark.parametrize("case", yaml.safe_load((REPOSITORY / "internal/cli/testdata/claims.yaml").read_text()))
 def test_a_claim_without_a_pod_has_the_same_hint_as_in_the_cli(case: Json) -> None:
     created = datetime.now(UTC) - timedelta(seconds=case.get("age", 0))

@@ -1,5 +1,6 @@
 """Input as people paste it gives the same MountBinding as clean input, with every client."""
 
+import asyncio
 import json
 import math
 import os
@@ -7,6 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from cluster import NAMESPACE, Cluster, Json, required, until
@@ -15,6 +17,8 @@ from repository import URL, Repository
 
 from node_mounts import Bucket, Client, Empty, Git, GitError, Image, InvalidArgumentError, Mount, Workspace
 from node_mounts._git import resolve
+from node_mounts.sandboxes._claims import Claims
+from node_mounts.sandboxes._runtime import Runtime
 
 POLICY = "pasted"
 
@@ -116,6 +120,7 @@ def test_a_failed_lookup_names_its_cause(mount: Mounter, repository: Repository)
         (lambda: Workspace("a", "a", git=f"{URL}\n", ref="v1\r\n"), Workspace("a", "a", git=URL, ref="v1")),
         (lambda: Image("a", "python:3.13\n"), Image("a", "python:3.13")),
         (lambda: Bucket("a", "s3://lake/2026/", "photos"), Bucket("a", "lake", "2026/photos")),
+        (lambda: Bucket("a", "s3://lake/a/", "/b/"), Bucket("a", "lake", "a/b")),
         (lambda: Bucket("a", "s3://$(metadata.labels['a/b'])/"), Bucket("a", "$(metadata.labels['a/b'])")),
         (lambda: Git("a", URL, token="\ufefft\r\n", secret_name="s"), Git("a", URL, token="t", secret_name="s")),
     ],
@@ -134,6 +139,20 @@ def test_an_ambiguous_unit_is_named(size: str, unit: str) -> None:
 def test_a_timeout_is_a_number_of_seconds(timeout: Any, either: Client) -> None:
     with pytest.raises(InvalidArgumentError, match="number of seconds"):
         either.status("pod", timeout=timeout)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda runtime, timeout: runtime.run("true", timeout, None, None, []),
+        lambda runtime, timeout: runtime.run("true", 60, timeout, None, []),
+        lambda runtime, timeout: runtime.start("true", timeout, None, []),
+        lambda runtime, timeout: Claims.fork(MagicMock(), runtime, None, None, timeout),
+    ],
+)
+def test_the_timeout_of_a_sandbox_is_a_number_of_seconds(call: Callable[[Runtime, timedelta], Any]) -> None:
+    with pytest.raises(InvalidArgumentError, match="number of seconds"):
+        asyncio.run(call(Runtime(MagicMock(), AsyncMock(), None), timedelta(seconds=90)))
 
 
 @pytest.mark.parametrize("url", ["-oProxyCommand@host:a", "ssh://-o@host/a", "ssh://ada:hunter2@host/a"])

@@ -93,12 +93,12 @@ class HeldError(MountError):
 class PathError(NodeMountsError, OSError):
     """The base of the errors that are also Python's own errors for files. It has `errno` and `strerror`."""
 
-    def set_errno(self, number: int, filename: str | None = None) -> None:
-        self.errno, self.strerror, self.filename = number, os.strerror(number), filename
+    def set_errno(self, number: int, filename: str | None = None, filename2: str | None = None) -> None:
+        self.errno, self.strerror, self.filename, self.filename2 = number, os.strerror(number), filename, filename2
 
     def __reduce__(self) -> tuple[Any, ...]:
         """OSError pickles these fields only as the arguments of its own constructor."""
-        fields = {"errno": self.errno, "strerror": self.strerror, "filename": self.filename}
+        fields = {name: getattr(self, name) for name in ("errno", "strerror", "filename", "filename2")}
         return type(self), self.args, vars(self) | fields
 
 

@@ -1,4 +1,4 @@
-"""Cleans arguments as people paste them. The Go packages usertext and sizeflag have the same rules."""
+"""Cleans arguments as people paste them. In Go, the packages usertext and sizeflag do that."""
 
 import re
 import time
@@ -13,7 +13,7 @@ def clean_text(text: str) -> str:
 
 
 def clean_size(argument: str, size: str, target: str) -> str:
-    """Returns a Kubernetes quantity, also for 1GB and 1 GiB. The API server checks the range."""
+    """Returns a Kubernetes quantity, also for 1GB and 1 GiB, but takes no exponent. The API server checks the range."""
     parts = re.fullmatch("([0-9.]+) *([A-Za-z]*)", clean_text(size))
     if parts is None:
         raise invalid_argument(argument, f"{size!r} is not a size", target)
@@ -36,4 +36,4 @@ def split_bucket(name: str, prefix: str | None) -> tuple[str, str | None]:
     parts = re.fullmatch(r"(?:s3://)?((?:\$\([^)]*\)|[^/:])+)/*(.*?)/*", clean_text(name))
     if parts is None or parts[2].startswith(":"):  # the API server refuses another scheme or an ARN
         return name, prefix
-    return parts[1], "/".join(filter(None, [parts[2], prefix])) if parts[2] else prefix
+    return parts[1], "/".join(filter(None, [parts[2], prefix and prefix.strip("/")])) if parts[2] else prefix

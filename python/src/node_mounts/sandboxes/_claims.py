@@ -16,6 +16,7 @@ from k8s_agent_sandbox.pod_metadata import validate_labels
 from .._api import CLAIMS, RETRY_TIMEOUT, unless_not_found
 from .._bindings import Binding
 from .._errors import NodeMountsError, invalid_argument, warn_nothing_deleted
+from .._input import deadline_after
 from .._mounts import Mount, check_mounts, with_object_names
 from .._object_names import Names, is_claim_of_workspace
 from .._operations import Operations
@@ -271,7 +272,7 @@ class Claims:
     async def fork(self, sandbox: Any, checkpoint: Checkpoint | int | None, count: int | None, timeout: float) -> Any:
         if count is not None and (type(count) is not int or count < 1):
             raise invalid_argument("count", "the count must be a positive integer")
-        deadline = time.monotonic() + timeout
+        deadline = deadline_after(timeout)
         origin: Session = sandbox._session
         async with origin.in_use():
             mounts = await origin.forked_mounts(checkpoint, timeout)

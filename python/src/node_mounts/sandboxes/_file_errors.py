@@ -108,11 +108,12 @@ _BY_WATCH_STATUS = {
 }
 
 
-def _error(number: int, path: str, status: int | None = None, detail: str = "") -> PathError:
+def _error(number: int, paths: Sequence[str], status: int | None = None, detail: str = "") -> PathError:
     kind, reason, problem, remedy = _ERRORS[number]
-    message = f"{_quote(repr(path))} {problem}" + (f" ({_quote(detail)})" if detail else "")
+    named = " or ".join(_quote(repr(path)) for path in paths)
+    message = f"{named} {problem}" + (f" ({_quote(detail)})" if detail else "")
     error = kind(reason, message, remedy or REMEDIES[reason])
-    error.set_errno(number, path)
+    error.set_errno(number, *paths)
     if isinstance(error, _RefusalError):
         error.status_code = status
     return error
@@ -122,7 +123,7 @@ def check_length(path: str) -> None:
     """sandboxd gives no cause in its response to HEAD, and a longer path may not even fit into a command."""
     encoded = os.fsencode(path)
     if len(encoded) > MAX_PATH or any(len(name) > MAX_NAME for name in encoded.split(b"/")):
-        raise _error(errno.ENAMETOOLONG, path, HTTPStatus.BAD_REQUEST)
+        raise _error(errno.ENAMETOOLONG, [path], HTTPStatus.BAD_REQUEST)
 
 
 @contextmanager
@@ -137,9 +138,10 @@ def with_file_errors(paths: Sequence[str]) -> Iterator[None]:
         with suppress(AttributeError, LookupError, TypeError, ValueError):  # HEAD has no body
             message = str(cause.response.json()["message"])
         number = next((n for end, n in _BY_MESSAGE.items() if message.endswith(end)), _BY_STATUS[cause.status_code])
-        path = paths[-1] if number in (errno.EEXIST, errno.ENOSPC) else paths[0]
+        # For the other causes, sandboxd does not report which of two paths is at fault.
+        suspects = paths[-1:] if number in (errno.EEXIST, errno.ENOSPC) else paths
         detail = message if number in (errno.EINVAL, errno.EIO) else ""
-        error = _error(number, path, cause.status_code, detail)
+        error = _error(number, suspects, cause.status_code, detail)
         if isinstance(error, _RefusalError):
             error.response = cause.response
         raise error from cause
@@ -152,5 +154,5 @@ def with_watch_errors(path: str) -> Iterator[None]:
         yield
     except RuntimeError as error:
         if isinstance(cause := error.__cause__, grpc.RpcError) and cause.code() in _BY_WATCH_STATUS:
-            raise _error(_BY_WATCH_STATUS[cause.code()], path) from error
+            raise _error(_BY_WATCH_STATUS[cause.code()], [path]) from error
         raise

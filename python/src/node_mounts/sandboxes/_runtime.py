@@ -19,6 +19,7 @@ from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
+from .._input import deadline_after
 from .._reasons import Reason
 from .._types import Claim, Json
 from .._workspaces import warn_of_problems
@@ -119,6 +120,7 @@ class Runtime:
     ) -> ExecutionResult:
         """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
         limit = command_timeout or timeout
+        deadline_after(limit)  # refuses what is not a number
         try:
             result = await self.until_started(lambda: self._try(command, limit, env, flags), timeout)
         except NodeMountsError as error:
@@ -136,7 +138,7 @@ class Runtime:
         """Repeats an attempt to start a process through `connector`, for as long as it is known not to have run."""
         self._check_usable()
         await self.session.wake()  # it has its own timeout
-        deadline = time.monotonic() + timeout
+        deadline = deadline_after(timeout)
         interval = FIRST_RETRY_INTERVAL
         while True:
             try:
