@@ -51,7 +51,10 @@ func (a *archiver) start(ctx context.Context) (_ view.Selector, err error) {
 	}
 	a.leftOut = Paths{}
 	a.tree, err = worktree.Open(ctx, a.view, worktree.Options{KeepsAll: a.filter == Everything, Indexes: &a.indexes})
-	return func(n *view.Node) (bool, error) { return a.selects(ctx, n) }, err
+	if err != nil {
+		return nil, err
+	}
+	return func(n *view.Node) (bool, error) { return a.selects(ctx, n) }, a.tree.ReportSkipped(ctx, a.top.Path)
 }
 
 func (a *archiver) selects(ctx context.Context, n *view.Node) (bool, error) {
@@ -60,10 +63,7 @@ func (a *archiver) selects(ctx context.Context, n *view.Node) (bool, error) {
 	if !leadsToTop && !isBeneathTop {
 		return false, nil
 	}
-	status, err := a.tree.Status(ctx, n)
-	if n.Name() == ".git" {
-		status = worktree.Status{Cause: worktree.InGit, Top: displayPath(n)}
-	}
+	status, err := a.statusOf(ctx, n)
 	isKept := status.Cause == worktree.NotLeftOut
 	switch {
 	case err != nil:
@@ -79,6 +79,19 @@ func (a *archiver) selects(ctx context.Context, n *view.Node) (bool, error) {
 		return false, nil
 	}
 	return true, a.checkStored(n)
+}
+
+// statusOf takes a file that is marked skip-worktree for ignored, because users hide their own settings that way.
+func (a *archiver) statusOf(ctx context.Context, n *view.Node) (worktree.Status, error) {
+	if n.Name() == ".git" {
+		return worktree.Status{Cause: worktree.InGit, Top: displayPath(n)}, nil
+	}
+	if a.filter != Everything && !n.IsDir() {
+		if isSkipped, err := a.tree.IsSkipped(ctx, n.Path, false); isSkipped || err != nil {
+			return worktree.Status{Cause: worktree.Ignored, Top: n.Path}, err
+		}
+	}
+	return a.tree.Status(ctx, n)
 }
 
 func (a *archiver) checkStored(n *view.Node) error {

@@ -68,3 +68,13 @@ func TestAnArchiveOmitsWhatCouldHarmWhoUnpacksIt(t *testing.T) {
 	wantLines(t, slices.Sorted(maps.Keys(got)), view.ChangesFile, "hooks/up")
 	wantSummary(t, summary, diff.Summary{Omissions: 2})
 }
+
+func TestAnArchiveNamesWhatIsMarkedSkipWorktree(t *testing.T) {
+	v := newProject(t, "put settings a; put src/a a").work("git update-index --skip-worktree settings; put settings KEY")
+	got, summary := archive(t, v, "", diff.WithoutIgnored)
+	wantFiles(t, got, files{"src/a": "a"})
+	wantLines(t, summary.LeftOut.First, ".git/", "settings")
+	wantProblem(t, summary, `"settings" is marked skip-worktree`)
+	_, summary = archive(t, v, "src", diff.WithoutIgnored)
+	wantProblem(t, summary, "")
+}

@@ -28,10 +28,13 @@ func Edits(ctx context.Context, from, to *view.View, changed func(path string)) 
 		return nil
 	}
 	w.onLeftOut = func(top, name string) error {
-		if path.Base(top) != ".git" { // a repository in an ignored directory is ignored with its refs
-			return nil
+		if path.Base(top) == ".git" { // a repository in an ignored directory is ignored with its refs
+			return refs.compareFile(ctx, top, name)
 		}
-		return refs.compareFile(ctx, top, name)
+		if w.trees.to.LacksIndex { // the file may be tracked
+			changed(name)
+		}
+		return nil
 	}
 	err := w.run(ctx, from, to, WithoutIgnored)
 	return w.leftOut.LeftOut, err

@@ -40,6 +40,7 @@ func TestEditsAreTheDefaultDiffAndTheValuesOfRefs(t *testing.T) {
 		{"", "cd deps/lib; git commit --allow-empty -m a", module + "HEAD", ".git/"},
 		{"git init nested", "cd nested; git commit --allow-empty -m a; git branch -m x", "nested/.git/HEAD nested/.git/refs/heads/x", "nested/.git/"},
 		{"", "mkdir .git/reftable; echo a >.git/reftable/tables.list", ".git/reftable/tables.list", ".git/"},
+		{"mkdir build; touch build/a; git add -f build; git update-index --split-index", "echo >build/a", "build/a", "build/"},
 		{"", "truncate -s 5M .git/packed-refs", ".git/packed-refs", ".git/"},
 	} {
 		t.Run(c.between, func(t *testing.T) {

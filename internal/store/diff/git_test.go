@@ -178,27 +178,45 @@ func TestWhatIsNotAppliedOfGitsFilesIsReported(t *testing.T) {
 	origin := newProject(t, ordinaryRepository)
 	const useBase = ", so only the rules of the Git base were applied"
 	for script, want := range map[string]string{
-		"git update-index --split-index":                          "is split, uses SHA-256 or is damaged" + useBase,
-		"rm -rf .git; git init --object-format=sha256; git add .": "is split, uses SHA-256 or is damaged" + useBase,
-		"truncate -s -30 .git/index":                              "is split, uses SHA-256 or is damaged" + useBase,
-		"truncate -s 17M .git/index":                              "is too large" + useBase,
-		"mv .git/index .git/other; ln -s other .git/index":        "is unreadable or outside the mount" + useBase,
-		"git init --separate-git-dir ../elsewhere":                "is unreadable or outside the mount" + useBase,
-		"seq 30000 >>.gitattributes":                              "too complex rules" + useBase,
-		"git config core.excludesFile /etc/ignore":                "the setting core.excludesFile in .git/config was not applied",
-		"git config core.fileMode false":                          "the setting core.fileMode in .git/config was not applied",
-		"echo [ >>.git/config":                                    "the settings in .git/config were not applied",
+		"git update-index --split-index":                                                            "is split, uses SHA-256 or is damaged" + useBase,
+		"rm -rf .git; git init --object-format=sha256; git add .":                                   "is split, uses SHA-256 or is damaged" + useBase,
+		"truncate -s -30 .git/index":                                                                "is split, uses SHA-256 or is damaged" + useBase,
+		"truncate -s 17M .git/index":                                                                "is too large" + useBase,
+		"mv .git/index .git/other; ln -s other .git/index":                                          "is unreadable or outside the mount" + useBase,
+		"git init --separate-git-dir ../elsewhere":                                                  "is unreadable or outside the mount" + useBase,
+		"seq 30000 >>.gitattributes":                                                                "too complex rules" + useBase,
+		"git config core.excludesFile /etc/ignore":                                                  "the setting core.excludesFile in .git/config was not applied",
+		"git config core.fileMode false":                                                            "the setting core.fileMode in .git/config was not applied",
+		"git config include.path ../other":                                                          "the files that .git/config includes were not read",
+		"git config -f .git/config.worktree core.excludesFile a":                                    "the setting core.excludesFile in .git/config.worktree was not applied",
+		"mkdir -p .git/info; ln -sf ../../rules .git/info/exclude":                                  "the symlink \".git/info/exclude\" was not followed",
+		"put other/a a; git add other; git commit -m a; git sparse-checkout set src":                `"other/a" has changed in the index`,
+		"put other/a a; git add other; git commit -m a; git sparse-checkout set --sparse-index src": `"other/" has changed in the index`,
+		"echo [ >>.git/config":                                                                      "the settings in .git/config were not applied",
 	} {
 		t.Run(script, func(t *testing.T) {
 			p := &project{t, t.TempDir(), origin.base}
 			shell(t, p.dir, "cp -a "+origin.dir+"/. .")
-			v := p.work("put dist/out a; put new a; " + script)
+			v := p.work(script + "; put dist/out a; put new a")
 			text, summary := patch(t, v.Base(), v, diff.WithoutIgnored)
 			wantProblem(t, summary, want)
 			if !slices.Contains(summary.LeftOut.First, "dist/") || !strings.Contains(text, "+++ b/new\n") {
 				t.Errorf("the patch leaves out %q, and is\n%.1000s", summary.LeftOut.First, text)
 			}
 		})
+	}
+}
+
+func TestNoPatchDeletesWhatASparseCheckoutLacks(t *testing.T) {
+	p := newProject(t, ordinaryRepository)
+	for _, script := range []string{"git sparse-checkout set src deps", "git update-index --split-index"} {
+		v := p.work(script)
+		for _, f := range []diff.Filter{diff.WithoutIgnored, diff.Everything} {
+			text, summary := patch(t, v.Base(), v, f)
+			if strings.Contains(text, "deleted file") || !slices.Contains(summary.Missing.First, "docs/") {
+				t.Errorf("after %s, the patch with the filter %d is\n%s", script, f, text)
+			}
+		}
 	}
 }
 
@@ -211,6 +229,12 @@ func TestTheRepositoriesInAPlainDirectoryKeepTheirFilesAndTheirRules(t *testing.
 	git(t, applied, text, "apply")
 	wantFiles(t, readFiles(t, applied), files{".gitignore": "*.py\n", "app/.gitignore": "dist\n", "app/a.py": "a", "app/dist/a": "a"})
 	wantLines(t, summary.LeftOut.First, "app/.git/", "app/dist/b")
+	wantProblem(t, summary, "")
+
+	shell(t, dir+"/app", "git commit -m a; git worktree add ../linked")
+	v = openView(t, dir, nil)
+	_, summary = patch(t, v.Base(), v, diff.WithoutIgnored)
+	wantProblem(t, summary, `the Git index of "linked/" is unreadable or outside the mount`)
 }
 
 // scripts writes random commands. One that fails in the state that it meets is skipped.

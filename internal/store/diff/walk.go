@@ -60,6 +60,11 @@ func (w *walker) run(ctx context.Context, from, to *view.View, f Filter) (err er
 	if err != nil {
 		return err
 	}
+	if f != Everything || w.comparesBlobs {
+		if err := w.trees.to.ReportSkippedChanges(ctx, w.trees.from); err != nil {
+			return err
+		}
+	}
 	w.upstream = upstreamFinder{from: from, to: to}
 	return w.walk(ctx, root)
 }
@@ -222,7 +227,9 @@ func (w *walker) hasSameBlob(ctx context.Context, p pair) (bool, error) {
 
 // whyOmitted returns why a change that the filter keeps cannot be shown, or "".
 func (w *walker) whyOmitted(ctx context.Context, p pair) (layer.Reason, error) {
-	if why := p.whyNotEntered(); why != "" || w.filter == Everything {
+	mayBeSparse := w.comparesBlobs && !p.hasBoth() // no patch may add or delete what only a checkout has hidden
+	isUnfiltered := w.filter == Everything && !mayBeSparse
+	if why := p.whyNotEntered(); why != "" || isUnfiltered {
 		return why, nil
 	}
 	if p.isDir() && w.comparesBlobs {

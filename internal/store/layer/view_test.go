@@ -260,6 +260,16 @@ func TestAComparisonOnAnImageSaysWhatItCannotKnow(t *testing.T) {
 	}
 }
 
+func TestAComparisonOnAnImageReportsThatItLacksTheRulesOfARepository(t *testing.T) {
+	v := newOverlay(t, "app/.git/HEAD", "app/.gitignore")
+	create(t, v.path, "app/.git/FETCH_HEAD", "app/.env")
+	v.save()
+	saved := openView(t, v.content())
+	summary, err := viewdiff.Patch(t.Context(), io.Discard, saved.Base(), saved, viewdiff.WithoutIgnored)
+	check(t, err)
+	wantLines(t, summary.Problems, `the rules of the repository "app/" were not applied, because they are part of a base that is not in the store`)
+}
+
 func TestAComparisonShowsNothingThatTheOwnerCouldNotRead(t *testing.T) {
 	v := newOverlay(t, "closed/secret-dir/f", "moved-in/f")
 	v.owner = grant.Owner{UID: 1234, GID: 567}

@@ -6,10 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
-
-	"github.com/go-git/go-git/v5/plumbing/format/config"
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
@@ -19,7 +16,8 @@ import (
 type repository struct {
 	top string
 	// gitDir is nil if .git points to a place that the view does not show.
-	gitDir *view.Node
+	gitDir   *view.Node
+	isNested bool
 	// attributes is the file info/attributes, or nil.
 	attributes *view.Node
 	// autoCRLF is core.autocrlf, which is read only for the repository at the top of the view.
@@ -29,6 +27,9 @@ type repository struct {
 	index        *index
 	indexErr     error
 }
+
+// String returns the path of the top directory, for a message.
+func (r *repository) String() string { return path.Clean(r.top) + "/" }
 
 // relative returns a path of the view as the index spells it. r may be nil.
 func (r *repository) relative(name string) string {
@@ -44,6 +45,16 @@ func (r *repository) file(ctx context.Context, name string) (*view.Node, error) 
 		return nil, nil
 	}
 	return regularFile(ctx, r.gitDir, name)
+}
+
+// infoFile returns a file of rules in a repository's info directory, or nil. Git would follow a symlink there.
+func (t *Tree) infoFile(ctx context.Context, r *repository, name string) (*view.Node, error) {
+	for _, part := range []string{"info", "info/" + name} {
+		if n, _ := child(ctx, r.gitDir, part); n != nil && n.Target != "" { // the second lookup has the same errors
+			t.report(fmt.Sprintf("the symlink %.200q was not followed", n.Path))
+		}
+	}
+	return r.file(ctx, "info/"+name)
 }
 
 // regularFile returns nil for anything else. Git does not follow a symlink to a .gitignore either.
@@ -83,7 +94,10 @@ func (t *Tree) findRepository(ctx context.Context, d *directory) error {
 		return err
 	}
 	d.isGitlink = outer != nil && !t.options.KeepsAll
-	d.repository = &repository{top: d.path, gitDir: gitDir}
+	d.repository = &repository{top: d.path, gitDir: gitDir, isNested: outer != nil}
+	if d.node.IsPartial() && !t.options.KeepsAll {
+		t.report(fmt.Sprintf("the rules of the repository %.200q were not applied, because they are part of a base that is not in the store", d.repository))
+	}
 	d.isExcluded, d.ignores, d.attributes = false, nil, nil
 	return nil
 }
@@ -117,7 +131,7 @@ func (r *repository) readIndex(ctx context.Context, indexes *Indexes) (*index, e
 		r.hasReadIndex = true
 		r.index, r.indexErr = indexes.read(ctx, r.gitDir)
 		if problem, isUnusable := errors.AsType[unusableError](r.indexErr); isUnusable {
-			r.indexErr = unusableError(fmt.Sprintf("the Git index of %.200q %s", path.Clean(r.top)+"/", problem))
+			r.indexErr = unusableError(fmt.Sprintf("the Git index of %.200q %s", r, problem))
 		}
 	}
 	return r.index, r.indexErr
@@ -133,7 +147,9 @@ func (t *Tree) index(ctx context.Context, r *repository) (*index, error) {
 	if !isUnusable {
 		return x, err
 	}
-	if r.gitDir != nil { // the others are linked worktrees, which are common
+	isNestedWorktree := r.gitDir == nil && r.isNested // coding agents create these, and a patch names them anyway
+	if !isNestedWorktree {
+		t.LacksIndex = true
 		t.report(string(problem))
 	}
 	return nil, nil
@@ -147,56 +163,4 @@ func (t *Tree) indexOf(ctx context.Context, name string) (*index, string, error)
 	}
 	x, err := t.index(ctx, parent.repository)
 	return x, parent.repository.relative(name), err
-}
-
-// readSettings applies core.autocrlf, and reports the other settings that change what Git adds.
-func (t *Tree) readSettings(ctx context.Context, r *repository) error {
-	core, err := readCoreSettings(ctx, r)
-	if _, isUnusable := errors.AsType[unusableError](err); isUnusable || errors.Is(err, layer.ErrDamaged) {
-		t.report("the settings in .git/config were not applied, because they are damaged or too large")
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	isFalse := func(key string) bool {
-		return slices.Contains([]string{"false", "no", "off", "0"}, strings.ToLower(core.Get(key)))
-	}
-	r.autoCRLF = core.Has("autocrlf") && !isFalse("autocrlf")
-	for _, setting := range []struct {
-		key       string
-		isDefault bool
-	}{
-		{"fileMode", !isFalse("fileMode")},
-		{"symlinks", !isFalse("symlinks")},
-		{"ignoreCase", isFalse("ignoreCase")},
-		{"excludesFile", false},
-		{"attributesFile", false},
-		{"worktree", false},
-	} {
-		if core.Has(setting.key) && !setting.isDefault {
-			t.report("the setting core." + setting.key + " in .git/config was not applied")
-		}
-	}
-	return nil
-}
-
-func readCoreSettings(ctx context.Context, r *repository) (config.Options, error) {
-	const maxBytes = 128 << 10 // the decoder's time is quadratic in the number of sections
-	file, err := r.file(ctx, "config")
-	if file == nil {
-		return nil, err
-	}
-	if file.Size > maxBytes {
-		return nil, unusableError("is too large")
-	}
-	content, err := readFile(ctx, file)
-	if err != nil {
-		return nil, err
-	}
-	settings := config.New()
-	if err := config.NewDecoder(bytes.NewReader(content)).Decode(settings); err != nil {
-		return nil, unusableError("is damaged")
-	}
-	return settings.Section("core").Options, nil
 }

@@ -63,12 +63,12 @@ func (t *Tree) findRules(ctx context.Context, d *directory) error {
 		source = d.base
 	}
 	if isTop := d.repository != nil && d.repository.top == d.path; isTop && !t.usesBase {
-		exclude, err := d.repository.file(ctx, "info/exclude")
+		exclude, err := t.infoFile(ctx, d.repository, "exclude")
 		if err != nil {
 			return err
 		}
 		d.ignores = d.ignores.with(d.path, exclude)
-		if d.repository.attributes, err = d.repository.file(ctx, "info/attributes"); err != nil {
+		if d.repository.attributes, err = t.infoFile(ctx, d.repository, "attributes"); err != nil {
 			return err
 		}
 	}

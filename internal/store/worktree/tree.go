@@ -47,6 +47,8 @@ type Options struct {
 type Tree struct {
 	// Problems describes why the results may differ from Git's, for people.
 	Problems []string
+	// LacksIndex is set once an index was unusable. A file that is left out may then be tracked.
+	LacksIndex bool
 
 	view    *view.View
 	options Options
@@ -115,7 +117,7 @@ func (t *Tree) useBase(ctx context.Context, problem unusableError) error {
 	if err != nil {
 		return err
 	}
-	t.usesBase = true
+	t.usesBase, t.LacksIndex = true, true
 	if root.repository != nil {
 		root.repository.attributes = nil
 	}
@@ -173,13 +175,6 @@ func (t *Tree) IsGitlink(ctx context.Context, dir *view.Node) (bool, error) {
 		d, err := t.directory(ctx, dir.Path)
 		return err == nil && d.isGitlink, err
 	})
-}
-
-// IsSkipped reports whether the index marks a file, or all files of a directory, as skip-worktree. Git then keeps what
-// the index has, whatever is at that path.
-func (t *Tree) IsSkipped(ctx context.Context, name string, isDir bool) (bool, error) {
-	x, name, err := t.indexOf(ctx, name)
-	return x.isSkipped(name, isDir), err
 }
 
 // HasIndex reports whether an index says which paths are tracked beside this one. Otherwise only the files of a stored
