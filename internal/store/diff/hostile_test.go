@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"runtime"
 	"slices"
 	"strings"
@@ -82,22 +83,36 @@ func TestThePatchOfOneLineReadsLittleBesideManyPackages(t *testing.T) {
 	for i := range soak.Size(2_000, 40_000) {
 		packages[fmt.Sprint(i/20, "/", i)] = strings.Repeat(fmt.Sprintln(i), 500)
 	}
-	shell(t, p.dir+"/work", "echo more >>src/1; git commit -am fix")
-	upper := upperOf(t, p.dir+"/base", p.dir+"/work")
-	shell(t, upper, "mv "+packages.create(t)+" node_modules")
-	saved, base := save(t, upper), p.base
 	sizes := map[pack.Digest]int{}
-	saved.Chunks, base.Chunks = countingSource{saved.Chunks, sizes}, countingSource{base.Chunks, sizes}
-	v, err := view.Open(t.Context(), layer.Content{Changes: saved, Base: &base})
-	check(t, err)
-	text, summary := patch(t, v.Base(), v, diff.WithoutIgnored)
-	wantLines(t, summary.LeftOut.First, ".git/", "node_modules/")
-	read := 0
-	for _, size := range sizes {
-		read += size
+	counted := func(tree layer.Tree) *layer.Tree {
+		return &layer.Tree{Chunks: countingSource{tree.Chunks, sizes}, Root: tree.Root}
 	}
-	// Counting the ignored files reads their listings, which are uncompressed here.
-	if limit := 200_000 + 70*len(packages); read > limit || strings.Count(text, "diff --git") != 1 {
-		t.Errorf("%d bytes were read, more than %d, for\n%s", read, limit, text)
+	open := func(upper string) *view.View {
+		v, err := view.Open(t.Context(), layer.Content{Changes: *counted(save(t, upper)), Base: counted(p.base)})
+		check(t, err)
+		return v
 	}
+	wantBytes := func(from, to *view.View, limit int) {
+		t.Helper()
+		clear(sizes)
+		text, _ := patch(t, from, to, diff.WithoutIgnored)
+		read := 0
+		for _, size := range sizes {
+			read += size
+		}
+		t.Logf("%d bytes were read before their compression", read)
+		if read > limit || strings.Count(text, "diff --git") != 1 {
+			t.Errorf("that is more than %d, for\n%s", limit, text)
+		}
+	}
+	installed := t.TempDir()
+	check(t, os.Rename(packages.create(t), installed+"/node_modules"))
+	before := open(installed)
+	shell(t, p.dir+"/work", "echo more >>src/1; git commit -am fix")
+	edited := upperOf(t, p.dir+"/base", p.dir+"/work")
+	check(t, os.Rename(installed+"/node_modules", edited+"/node_modules"))
+	after := open(edited)
+
+	wantBytes(before, after, 200_000)
+	wantBytes(after.Base(), after, 200_000+70*len(packages)) // counting new ignored files reads their listings
 }
