@@ -1,7 +1,9 @@
 package diff
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -64,6 +66,9 @@ func (a *archiver) selects(ctx context.Context, n *view.Node) (bool, error) {
 		return false, nil
 	}
 	status, err := a.statusOf(ctx, n)
+	if err == nil && status.Cause == worktree.NotLeftOut {
+		status, err = a.statusOfEntries(ctx, n)
+	}
 	isKept := status.Cause == worktree.NotLeftOut
 	switch {
 	case err != nil:
@@ -92,6 +97,27 @@ func (a *archiver) statusOf(ctx context.Context, n *view.Node) (worktree.Status,
 		}
 	}
 	return a.tree.Status(ctx, n)
+}
+
+// statusOfEntries leaves out a directory whose entries are all left out, such as a virtualenv that ignores itself.
+func (a *archiver) statusOfEntries(ctx context.Context, dir *view.Node) (status worktree.Status, _ error) {
+	canList := dir.IsDir() && dir.IsReadable() && !dir.IsPartial()
+	if !canList || a.filter == Everything {
+		return status, nil
+	}
+	errKept := errors.New("an entry is kept")
+	err := dir.List(ctx, func(n *view.Node) error {
+		entry, err := a.statusOf(ctx, n)
+		if entry.Cause == worktree.NotLeftOut {
+			return cmp.Or(err, errKept)
+		}
+		status = worktree.Status{Cause: worktree.Ignored, Top: displayPath(dir)}
+		return err
+	})
+	if errors.Is(err, errKept) {
+		return worktree.Status{}, nil
+	}
+	return status, err
 }
 
 func (a *archiver) checkStored(n *view.Node) error {

@@ -58,7 +58,8 @@ func TestDamageInGitsFilesHidesNoNewFile(t *testing.T) {
 			damaged = slices.Replace(damaged, at, at+random.IntN(2), special[random.IntN(len(special))])
 		}
 		v := openView(t, files{original[0]: string(damaged), "new": "a\r\n"}.create(t), &p.base)
-		if text, _ := patch(t, v.Base(), v, diff.WithoutIgnored); !strings.Contains(text, "+++ b/new\n") {
+		text, summary := patch(t, v.Base(), v, diff.WithoutIgnored)
+		if !strings.Contains(text, "+++ b/new\n") && !slices.Contains(summary.Missing.First, "new") {
 			t.Fatalf("with %q in %s, the patch is\n%s", damaged, original[0], text)
 		}
 	}
