@@ -1,7 +1,6 @@
 package diff
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,8 +107,8 @@ func (a *archiver) statusOfEntries(ctx context.Context, dir *view.Node) (status 
 	errKept := errors.New("an entry is kept")
 	err := dir.List(ctx, func(n *view.Node) error {
 		entry, err := a.statusOf(ctx, n)
-		if entry.Cause == worktree.NotLeftOut {
-			return cmp.Or(err, errKept)
+		if err == nil && entry.Cause == worktree.NotLeftOut {
+			return errKept
 		}
 		status = worktree.Status{Cause: worktree.Ignored, Top: displayPath(dir)}
 		return err
