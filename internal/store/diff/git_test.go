@@ -23,8 +23,8 @@ type project struct {
 	base layer.Tree
 }
 
-// With these settings and old mtimes, the clock does not decide which files Git reads again. The filter "pointer" stands
-// in for Git LFS. Only the sandbox has it.
+// With these settings and old mtimes, the clock does not decide which files Git reads again. The filter "pointer"
+// imitates Git LFS. Only the sandbox has it.
 const prelude = `
 export GIT_CONFIG_COUNT=2 GIT_CONFIG_KEY_0=core.checkStat GIT_CONFIG_VALUE_0=minimal GIT_CONFIG_KEY_1=core.trustctime GIT_CONFIG_VALUE_1=false
 put() { mkdir -p "$(dirname "$1")"; rm -rf "$1"; printf "$2" >"$1"; touch -d "@${3:-1000}" "$1"; }

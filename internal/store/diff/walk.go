@@ -345,7 +345,7 @@ func (w *walker) addOrDelete(ctx context.Context, parent, dir directory, isShown
 	case w.leftOut.LeftOut.Count == leftOutBefore.Count:
 		return w.report(c)
 	}
-	w.leftOut.LeftOut = leftOutBefore // the directory stands for its entries, which are all left out
+	w.leftOut.LeftOut = leftOutBefore // all its entries are left out, so only the directory is listed
 	w.leftOut.LeftOut.add(c.Path)
 	return nil
 }

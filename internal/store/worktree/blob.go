@@ -25,7 +25,7 @@ const (
 // ID is the object ID of a blob.
 type ID [sha1.Size]byte
 
-// Blob is what Git stores for a file or a symlink. The zero value stands for a path that does not exist.
+// Blob is what Git stores for a file or a symlink. The zero value is that of a path that does not exist.
 type Blob struct {
 	ID   ID
 	Size int64

@@ -44,8 +44,7 @@ type indexResult struct {
 
 // index is Git's list of tracked paths. A nil index has none.
 type index struct {
-	entries    []entry // sorted by name
-	hasSkipped bool
+	entries []entry // sorted by name
 	// names maps IDs to a path with that content. It is nil until it is needed.
 	names map[ID]string
 }
@@ -114,7 +113,7 @@ func (all *Indexes) decode(ctx context.Context, file *view.Node) (*index, error)
 	}
 	all.memoryBytes = maxIndexesBytes - in.bytesLeft
 	slices.SortStableFunc(in.entries, func(a, b entry) int { return strings.Compare(a.name, b.name) })
-	return &index{entries: in.entries, hasSkipped: slices.ContainsFunc(in.entries, func(e entry) bool { return e.isSkipped })}, nil
+	return &index{entries: in.entries}, nil
 }
 
 // indexInput bounds the memory of the library's decoder, which has no limits: version 4 repeats a name of any length in
@@ -165,11 +164,17 @@ func (x *index) between(first, end string) []entry {
 	return x.entries[x.search(first):x.search(end)]
 }
 
-func (x *index) all() []entry {
+// skipped returns the entries that are marked skip-worktree.
+func (x *index) skipped() (marked []entry) {
 	if x == nil {
 		return nil
 	}
-	return x.entries
+	for _, e := range x.entries {
+		if e.isSkipped {
+			marked = append(marked, e)
+		}
+	}
+	return marked
 }
 
 // at returns the entries of a path. A conflict has several.

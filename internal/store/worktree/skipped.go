@@ -32,8 +32,8 @@ func (t *Tree) IsSkipped(ctx context.Context, name string, isDir bool) (bool, er
 // ReportSkipped adds a problem if the repository at the top has a marked path in a directory, which may be "".
 func (t *Tree) ReportSkipped(ctx context.Context, dir string) error {
 	x, _, err := t.indexOf(ctx, "")
-	for _, e := range x.all() {
-		if e.isSkipped && contains(dir, e.name) {
+	for _, e := range x.skipped() {
+		if contains(dir, e.name) {
 			t.report(fmt.Sprintf("%.200q is marked skip-worktree, so this and other such paths may be missing", e.name))
 			break
 		}
@@ -45,14 +45,15 @@ func (t *Tree) ReportSkipped(ctx context.Context, dir string) error {
 // tree. A comparison of files finds no path that was committed, and that neither working tree has.
 func (t *Tree) ReportSkippedChanges(ctx context.Context, from *Tree) error {
 	x, _, err := t.indexOf(ctx, "")
-	if x == nil || !x.hasSkipped {
+	marked := x.skipped()
+	if len(marked) == 0 { // this spares reading the earlier index
 		return err
 	}
 	earlier, _, err := from.indexOf(ctx, "")
-	for _, e := range x.entries {
+	for _, e := range marked {
 		dir, isDir := strings.CutSuffix(e.name, "/")
 		wasExpanded := isDir && len(earlier.at(e.name)) == 0 && len(earlier.beneath(dir)) > 0 // its files are reported as deleted
-		if e.isSkipped && !wasExpanded && !hasSameIDs([]entry{e}, earlier.at(e.name)) {
+		if !wasExpanded && !hasSameIDs([]entry{e}, earlier.at(e.name)) {
 			t.report(fmt.Sprintf("%.200q has changed in the index, but is missing because it is marked skip-worktree, and other paths may be too", e.name))
 			break
 		}
