@@ -14,7 +14,8 @@
 //	rewinding   replaces unsaved while that copy gets the content of a checkpoint
 //	index/      lets the next save of a workspace find what has changed
 //	disk.img    an ext4 image of the copy's size, allocated in full
-//	disk/       that image, mounted through a loop device; it holds upper/ and work/
+//	disk/       that image, mounted through a loop device; it holds upper/, work/ and the file slack, which
+//	            keeps space from the tenant for the next restore
 //	base/       a read-only bind mount of the base, or an empty directory
 //	init-layer/ what the base's source adds to it, if anything: see Hooks
 //	merged/     the overlay of disk/upper, a fork's pinned checkpoint, an optional snapshot, init-layer/ and base/
@@ -26,4 +27,7 @@
 //	copies/POD-UID.HASH   one copy; HASH is a digest of its target, user, base, snapshot and workspace
 //	reserved/POD-UID      what is left of the disk space that a Pod has reserved
 //	saved/COPY-ID         the image of a released workspace, until it is evicted or used again
+//	pinned/               the unpacked checkpoints beneath forks; package unpacked keeps this cache and the next two
+//	snapshots/            the unpacked snapshots
+//	bases/                the Git bases that were unpacked from the store
 package overlay
