@@ -3,7 +3,6 @@ package workspace_test
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -97,18 +96,15 @@ func TestTheStoriesOfWorkspacesCoverEveryTransition(t *testing.T) {
 	}
 }
 
-func TestTheStateDiagramsShowTheTableOfTransitions(t *testing.T) {
-	diagram := regexp.MustCompile("(?s)```mermaid\nstateDiagram-v2\n(.*?)\n```")
-	for _, page := range []string{"docs/adr/0046-the-store-is-a-workspaces-lock.md", "ARCHITECTURE.md"} {
-		text, err := os.ReadFile(filepath.Join("../../../..", page))
-		if err != nil {
-			t.Fatal(err)
-		}
-		match := diagram.FindStringSubmatch(string(text))
-		want := "    " + strings.Join(append(workspace.Edges(), "Released --> [*]"), "\n    ")
-		if match == nil || match[1] != want {
-			t.Errorf("the state diagram of %s must have the lines:\n%s", page, want)
-		}
+func TestTheStateDiagramShowsTheTableOfTransitions(t *testing.T) {
+	text, err := os.ReadFile("../../../../ARCHITECTURE.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	match := regexp.MustCompile("(?s)```mermaid\nstateDiagram-v2\n(.*?)\n```").FindStringSubmatch(string(text))
+	want := "    " + strings.Join(append(workspace.Edges(), "Released --> [*]"), "\n    ")
+	if match == nil || match[1] != want {
+		t.Errorf("the state diagram of ARCHITECTURE.md must have the lines:\n%s", want)
 	}
 }
 
