@@ -1,4 +1,5 @@
-# Values of the chart for production. docs/operations/production.md adds the image and the bucket, and explains the sizes.
+# Values of the chart for production. docs/operations/production.md adds the image and the bucket, and
+# docs/operations/capacity.md explains the sizes.
 
 profile: sandboxes                  # enables workspaces, repositories, Secrets, images and volumes
 namespaces: [datalayer-runtimes]    # where the sandboxes run

@@ -16,7 +16,7 @@ func exampleValues(t *testing.T, example string) string {
 	return string(text)
 }
 
-// The two setups and the measured peaks are those of docs/operations/production.md.
+// The two setups are those of docs/operations/production.md, and the peaks are from test/bench/RESULTS.md.
 func TestTheProductionValuesAreMonitoredAndRequestTheMeasuredMemory(t *testing.T) {
 	t.Parallel()
 	peaks := map[string]string{"driver": "214Mi", "store-proxy": "199Mi", "controller": "341Mi"}
