@@ -4,7 +4,7 @@ version: "2"
 run:
   # No timeout: CI runs the linter at the lowest priority.
   tests: true
-  build-tags: [wine, stores]
+  build-tags: [wine, stores, bench]
 
 linters:
   default: none

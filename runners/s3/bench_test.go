@@ -54,7 +54,6 @@ type benchmark struct {
 // workload is a sequence of steps on one mount.
 type workload struct {
 	name      string
-	rounds    int
 	readOnly  bool
 	cacheSize int64 // in bytes
 	rereads   bool  // whether rclone needs its disk cache, which slows its sequential transfers
@@ -80,7 +79,7 @@ func (x benchmark) measure(b *testing.B, w workload) {
 		programs = append(programs, program{"rclone", mountRclone})
 	}
 	samples := map[[3]string][]float64{} // by step, program and unit
-	for range w.rounds {
+	for range x.rounds {
 		for _, p := range programs {
 			for i, result := range x.turn(b, w, p) {
 				for unit, value := range result {
@@ -95,6 +94,7 @@ func (x benchmark) measure(b *testing.B, w workload) {
 		for _, p := range programs {
 			b.Run(path.Join(step.name, p.name), func(b *testing.B) {
 				b.ReportMetric(0, "ns/op") // not printed
+				b.ReportMetric(float64(x.rounds), "runs")
 				b.ReportMetric(seconds("sdk")/seconds(p.name), "speed/sdk")
 				for key, values := range samples {
 					switch unit := key[2]; {

@@ -56,21 +56,21 @@ func (w workloads) all() []workload {
 	}
 	load := func(name string, ts tensors) workload {
 		return workload{
-			name: name, rounds: 1, cacheSize: defaultCache, readOnly: true, rereads: true,
+			name: name, cacheSize: defaultCache, readOnly: true, rereads: true,
 			steps: []workloadStep{{"", w.modelSize(), ts.sdkLoad, ts.load}},
 		}
 	}
 	return []workload{
-		{name: "write", rounds: 1, cacheSize: w.writeCache, steps: []workloadStep{{"", w.written, w.sdkWrite, w.write}}},
-		{name: "read1", rounds: w.rounds, cacheSize: defaultCache, steps: []workloadStep{w.sequential(1)}},
-		{name: "read16", rounds: w.rounds, cacheSize: defaultCache, steps: []workloadStep{w.sequential(benchReaders)}},
+		{name: "write", cacheSize: w.writeCache, steps: []workloadStep{{"", w.written, w.sdkWrite, w.write}}},
+		{name: "read1", cacheSize: defaultCache, steps: []workloadStep{w.sequential(1)}},
+		{name: "read16", cacheSize: defaultCache, steps: []workloadStep{w.sequential(benchReaders)}},
 		{
-			name: "epoch", rounds: 1, cacheSize: defaultCache, readOnly: true, rereads: true,
+			name: "epoch", cacheSize: defaultCache, readOnly: true, rereads: true,
 			steps: []workloadStep{epoch("first", false), epoch("second", false), epoch("evicted", true)},
 		},
 		load("safetensors", llamaTensors(w.layers, benchLayerSize)),
 		load("shuffled", llamaTensors(w.layers, benchLayerSize).shuffled()),
-		{name: "find", rounds: 1, cacheSize: defaultCache, readOnly: true, steps: []workloadStep{{"", 0, w.sdkFind, w.find}}},
+		{name: "find", cacheSize: defaultCache, readOnly: true, steps: []workloadStep{{"", 0, w.sdkFind, w.find}}},
 	}
 }
 

@@ -7,7 +7,6 @@
 package bench
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -22,8 +21,6 @@ import (
 )
 
 const (
-	// docsFlag names the directory whose page and charts are updated; "" only prints the results.
-	docsFlag = "docs"
 	// roleEnv makes the test binary the responder that the agent is compared with.
 	roleEnv = "NODE_MOUNTS_BENCH_ROLE"
 	// timeout limits the wait for steps that normally take milliseconds.
@@ -43,7 +40,6 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	flag.String(docsFlag, "", "update the performance page in this `directory`")
 	os.Exit(m.Run())
 }
 
@@ -83,7 +79,11 @@ func BenchmarkBuckets(b *testing.B) {
 // BenchmarkBridge measures only the bridge, and replaces only its section of the report.
 func BenchmarkBridge(b *testing.B) {
 	requirePeers(b, "sshfs", "/usr/sbin/sshd")
-	publish(b, bridgePart(benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x")))
+	var runs []map[string]measured
+	for range results.MinRuns {
+		runs = append(runs, benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x"))
+	}
+	publish(b, bridgePart(medians(runs)))
 }
 
 func requirePeers(b *testing.B, programs ...string) {
@@ -95,15 +95,11 @@ func requirePeers(b *testing.B, programs ...string) {
 	}
 }
 
-// publish prints the parts, and stores them if docsFlag is set.
-func publish(b *testing.B, parts ...results.Part) {
+// publish prints a part, and hands it to `make bench`.
+func publish(b *testing.B, p results.Part) {
 	b.Helper()
-	for _, p := range parts {
-		fmt.Printf("\n%s\n", strings.Join(p.Details, "\n"))
-	}
-	if docs := flag.Lookup(docsFlag).Value.String(); docs != "" {
-		must(b, results.Update(docs, parts...))
-	}
+	fmt.Printf("\n%s\n", strings.Join(p.Details, "\n"))
+	must(b, results.Submit(p))
 }
 
 // must ends the benchmark on an error: a number that was measured while something

@@ -28,7 +28,7 @@ func (r *report) bridge(m map[string]measured) {
 	r.printf(`
 ## A laptop's folder
 
-Seconds at 40 ms and 100 Mbit/s (speedup over sshfs, which caches attributes for 20 s). Without a watcher, as on macOS
+The median seconds of 3 runs, at 40 ms and 100 Mbit/s (speedup over sshfs, which caches attributes for 20 s). Without a watcher, as on macOS
 and Windows, the laptop scans for changes.
 `)
 	r.table("", "with a watcher", "without", "sshfs")

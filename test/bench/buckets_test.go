@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -92,9 +93,26 @@ PASS
 // ourDaemon is the name of the built-in filesystem in the bucket benchmark.
 const ourDaemon = "node-mounts-s3"
 
-// bar is the time of a benchmark that reports seconds.
+// medians returns the median of each value over several runs, and their number as the value "runs".
+func medians(runs []map[string]measured) map[string]measured {
+	all := map[string]measured{}
+	for name, first := range runs[0] {
+		all[name] = measured{"runs": float64(len(runs))}
+		for unit := range first {
+			var values []float64
+			for _, run := range runs {
+				values = append(values, run[name][unit])
+			}
+			slices.Sort(values)
+			all[name][unit] = values[len(values)/2]
+		}
+	}
+	return all
+}
+
+// bar is the time of a benchmark that reports seconds and runs.
 func (m measured) bar(label string) results.Bar {
-	return results.Bar{Label: label, Millis: math.Round(m["s"] * 1e3)}
+	return results.Bar{Label: label, Millis: math.Round(m["s"] * 1e3), Runs: int(m["runs"])}
 }
 
 func bucketsPart(m bucketResult) results.Part {
@@ -121,8 +139,8 @@ func (r *report) buckets(m bucketResult) {
 	r.printf(`
 ## A bucket
 
-On fresh mounts, against a simulated store on this machine: 30 ms per request, and 80 MB/s per connection. Sequential
-reads are medians of 3 runs; the rest ran once. The SDK is the AWS SDK for Go without a filesystem, by default with 5
+On fresh mounts, against a simulated store on this machine: 30 ms per request, and 80 MB/s per connection. Each
+figure is the median of 3 runs. The SDK is the AWS SDK for Go without a filesystem, by default with 5
 connections per file. rclone uses its disk cache for the epochs and the model, and streams otherwise.
 `)
 	r.bucketTargets(m)

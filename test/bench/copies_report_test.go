@@ -12,8 +12,8 @@ func copiesPart(c copiesResult) results.Part {
 	r.copies(c)
 	return r.part("copies", &results.Chart{Title: "A writable copy of a repository", Comparisons: []results.Comparison{{
 		Task:   fmt.Sprintf("Copy %d files, %s MB, that are on the node", c.large.size.files, mb(int64(c.large.size.bytes))),
-		Ours:   []results.Bar{results.Took("copy-on-write mount", c.largeCopy.p50())},
-		Others: []results.Bar{results.Took("local git clone", c.clone.p50())},
+		Ours:   []results.Bar{results.Median("copy-on-write mount", c.largeCopy)},
+		Others: []results.Bar{results.Median("local git clone", c.clone)},
 	}}})
 }
 

@@ -12,7 +12,6 @@ package nfs
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"runtime"
@@ -62,7 +61,6 @@ func TestMain(m *testing.M) {
 	case roleAgent:
 		err = mountAndEnd(os.Args[2:])
 	default:
-		flag.String(docsFlag, "", "update the performance page in this `directory`")
 		os.Exit(m.Run())
 	}
 	if err != nil {

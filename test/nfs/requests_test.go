@@ -2,7 +2,6 @@ package nfs
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -17,12 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
-const (
-	// docsFlag names the directory whose performance page is updated; "" only prints the results.
-	docsFlag = "docs"
-	// An emulated machine is slow, and the counts of a home folder are proportional to the number of files.
-	countedFiles, countedFileBytes = 300, 5000
-)
+// An emulated machine is slow, and the counts of a home folder are proportional to the number of files.
+const countedFiles, countedFileBytes = 300, 5000
 
 // BenchmarkWorkspace counts requests, because the times of an emulated machine say nothing.
 func BenchmarkWorkspace(b *testing.B) {
@@ -40,9 +35,7 @@ Linux 6.1 and the default mount options. A home folder needs no save.
 %s
 `, countedFiles, countedFileBytes, strings.Join(rows, "\n"))
 	fmt.Print(text)
-	if docs := flag.Lookup(docsFlag).Value.String(); docs != "" {
-		must(b, results.Update(docs, results.Part{Name: "workspace-nfs", Machine: "Linux 6.1, emulated", Details: results.Lines(text)}))
-	}
+	must(b, results.Submit(results.Part{Name: "workspace-nfs", Machine: "Linux 6.1, emulated", Details: results.Lines(text)}))
 }
 
 // counted is a mount that moves from a Pod to one on another node.

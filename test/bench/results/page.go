@@ -44,8 +44,7 @@ agent-sandbox starts a new Pod to add a volume, which is an empty local director
 These calls use the same workspace. After the first save, each save follows a change of one line.`},
 		{"wake", "Waking a sandbox", chartImage, `
 A sleeping sandbox wakes in a warm Pod, with its workspace. agent-sandbox's own resume starts a new Pod, which has no
-files to restore in this comparison. About half of a wake is spent on requests to the API server, which shares the two
-cores here. The other half locks the workspace in the bucket, mounts it, and confirms the lock.`},
+files to restore in this comparison.`},
 		{"root", "Using an image as the root filesystem", chartImage, `
 A warm Pod switches to the requested image, while a cold sandbox is a new Pod with that image. In both cases, the node
 has already pulled the image.`},

@@ -22,6 +22,9 @@ const (
 	pageFile   = "performance.md"
 )
 
+// MinRuns is the fewest measurements of which a chart shows the median.
+const MinRuns = 3
+
 // Part is what one benchmark measured in one run.
 type Part struct {
 	// Name identifies the part in the data file, and names its chart's file.
@@ -51,11 +54,17 @@ type Comparison struct {
 type Bar struct {
 	Label  string  `json:"label"`
 	Millis float64 `json:"ms"`
+	// Runs is the number of measurements whose median the bar shows.
+	Runs int `json:"runs,omitempty"`
 }
 
-// Took returns the bar of a duration.
-func Took(label string, d time.Duration) Bar {
-	return Bar{label, float64(d.Microseconds()) / 1e3}
+// Median returns the bar of these measurements.
+func Median(label string, runs []time.Duration) Bar {
+	if len(runs) == 0 {
+		return Bar{Label: label}
+	}
+	middle := slices.Sorted(slices.Values(runs))[len(runs)/2]
+	return Bar{label, float64(middle.Microseconds()) / 1e3, len(runs)}
 }
 
 // Lines splits Markdown for [Part.Details]. One line per element keeps diffs of the data file readable.
@@ -69,6 +78,9 @@ func Update(docs string, measured ...Part) error {
 		return err
 	}
 	for _, m := range measured {
+		if err := m.checkRuns(); err != nil {
+			return err
+		}
 		if i := slices.IndexFunc(parts, func(p Part) bool { return p.Name == m.Name }); i >= 0 {
 			parts[i] = m
 		} else {
@@ -82,6 +94,21 @@ func Update(docs string, measured ...Part) error {
 	for name, content := range files {
 		if err := os.WriteFile(filepath.Join(docs, name), []byte(content), 0o644); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkRuns refuses a chart with a bar that one outlier could have decided.
+func (p Part) checkRuns() error {
+	if p.Chart == nil {
+		return nil
+	}
+	for _, c := range p.Chart.Comparisons {
+		for _, b := range c.bars() {
+			if b.Runs < MinRuns {
+				return fmt.Errorf("%s: %q of %q needs %d runs, but had %d", p.Name, b.Label, c.Task, MinRuns, b.Runs)
+			}
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"encoding/xml"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,13 +12,7 @@ import (
 
 const committed = "../../../docs"
 
-// drawEnv makes the first test draw the committed files again: `make bench BENCH=Draw`.
-const drawEnv = "NODE_MOUNTS_DRAW"
-
 func TestThePageAndTheChartsMatchTheDataFile(t *testing.T) {
-	if os.Getenv(drawEnv) != "" {
-		must(t, Update(committed))
-	}
 	parts, err := load(committed)
 	must(t, err)
 	files, err := render(parts)
@@ -80,9 +75,25 @@ func TestAMissingMeasurementIsNotDrawn(t *testing.T) {
 	}
 }
 
+func TestABarOfTooFewRunsIsNotPublished(t *testing.T) {
+	for runs := range MinRuns {
+		docs, p := newDocs(t), part("first", time.Second)
+		p.Chart.Comparisons[0].Others[1] = Median("fast", slices.Repeat([]time.Duration{time.Second}, runs))
+		err := Update(docs, p)
+		if err == nil || !strings.Contains(err.Error(), `"fast" of "first" needs 3 runs`) || read(t, docs, dataFile) != "[]" {
+			t.Errorf("%d runs: got %v, and the data file %s", runs, err, read(t, docs, dataFile))
+		}
+	}
+}
+
+// bar has an outlier on each side of its median.
+func bar(label string, median time.Duration) Bar {
+	return Median(label, []time.Duration{time.Hour, 0, median})
+}
+
 func part(name string, took time.Duration) Part {
 	return Part{Name: name, Details: Lines("\n## " + name + "\n"), Chart: &Chart{name, []Comparison{
-		{name, []Bar{Took("ours", took)}, []Bar{Took("slow", 8*time.Second), Took("fast", 4*time.Second)}},
+		{name, []Bar{bar("ours", took)}, []Bar{bar("slow", 8*time.Second), bar("fast", 4*time.Second)}},
 	}}}
 }
 

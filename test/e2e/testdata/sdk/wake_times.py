@@ -11,14 +11,13 @@ from meter import URL, Meter
 from node_mounts import Workspace
 from node_mounts.sandboxes import SandboxClient
 
-TURNS = 5
+TURNS = 3
 POLL_INTERVAL = 0.02
 
 meter = Meter()
 ours, plain = SandboxClient(**OPTIONS, idle_timeout=3600), k8s_agent_sandbox.SandboxClient(CONNECTION)
 administrator = client.CustomObjectsApi(config.new_client_from_config(os.environ["ADMIN_KUBECONFIG"]))
 user = User()
-mounts = [KEYS, Workspace("app", "app", size="512Mi")]
 
 
 def node_of(sandbox):
@@ -50,21 +49,23 @@ def measure_resume(sandbox):
         output(sandbox, "true")
 
 
-sandbox = ours.create_sandbox(POOL, user=user.name, mounts=mounts)
-first_node = node_of(sandbox)
-output(sandbox, f"wget -qO- {URL}/lib.tar | tar -x", timeout=600)
-files = output(sandbox, "find lib -type f | wc -l")
 suspendable = plain.create_sandbox("plain", NAMESPACE)
 for turn in range(TURNS):
+    # Each turn has a new workspace, of which the second node has nothing.
+    mounts = [KEYS, Workspace(f"app-{turn}", "app", size="512Mi")]
+    sandbox = ours.create_sandbox(POOL, user=user.name, mounts=mounts)
+    first_node = node_of(sandbox)
+    output(sandbox, f"wget -qO- {URL}/lib.tar | tar -x", timeout=600)
+    files = output(sandbox, "find lib -type f | wc -l")
     measure_wake("SameNode", sandbox, turn)
     assert node_of(sandbox) == first_node
     measure_resume(suspendable)
-suspendable.terminate()
 
-# A call's pool applies to the next Pod. Only the first wake on the second node finds nothing in its cache.
-sandbox = ours.create_sandbox(f"{POOL}-elsewhere", user=user.name, mounts=mounts)
-measure_wake("OtherNode", sandbox, "moved")
-assert node_of(sandbox) != first_node
-assert output(sandbox, "find lib -type f | wc -l") == files
-sandbox.terminate()
+    # A call's pool applies to the next Pod.
+    sandbox = ours.create_sandbox(f"{POOL}-elsewhere", user=user.name, mounts=mounts)
+    measure_wake("OtherNode", sandbox, "moved")
+    assert node_of(sandbox) != first_node
+    assert output(sandbox, "find lib -type f | wc -l") == files
+    sandbox.terminate()
+suspendable.terminate()
 print(json.dumps({"Files": int(files)} | meter.calls))
