@@ -423,35 +423,8 @@ $(SITE_DEPS)/installed:
 	@touch $@
 
 .PHONY: bench
-BENCH ?= All
-bench: $(if $(filter Draw,$(BENCH)),,$(MINIO)/installed) ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
-ifeq ($(BENCH),All)
-	for part in Scale Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Forks RoundTrips StoreReads Burst Node SDK Wake Root Holders; do $(MAKE) bench BENCH=$$part || exit; done
-else ifeq ($(BENCH),Draw)
-	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
-else ifeq ($(BENCH),Node)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad"
-else ifeq ($(BENCH),Workspace)
-	@$(MAKE) -s kubernetes vm-downloads
-	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) \
-		$(GO) test -run '^$$' -bench '^BenchmarkWorkspace$$' -benchtime 1x -timeout 30m ./test/bench ./test/nfs -args -docs "$(CURDIR)/docs"
-else ifneq ($(filter $(BENCH),Buckets Bridge),)
-	$(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m ./test/bench -args -docs "$(CURDIR)/docs"
-else ifeq ($(BENCH),Claims)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad/claims"
-else ifeq ($(BENCH),SDK)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestTheSDKsCallsAreMeasured"
-else ifeq ($(BENCH),Wake)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestWakesAreMeasured"
-else ifeq ($(BENCH),Root)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestRootsAreMeasured"
-else ifeq ($(BENCH),Holders)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
-else
-	@$(MAKE) -s kubernetes $(HELM)/installed
-	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_HELM=$(HELM)/bin $(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m \
-		./test/bench -args -docs "$(CURDIR)/docs"
-endif
+bench: ## measure, and draw docs/performance.md (root; test/README.md lists the parts for BENCH=)
+	$(GO) run ./test/bench/publish $(BENCH)
 
 .PHONY: fuzz
 fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
@@ -529,43 +502,12 @@ $(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(HARBOR) $(MINIO) $(NODEJS
 	@micromamba create -q -y -p $(@D) --override-channels -c conda-forge $(PACKAGES)
 	@touch $@
 
-# A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
-# .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := newest stores buckets bucket-checker bridge controller hostile crashes saves node load operations kernels guides sandboxes gvisor service copies volumes workspaces history roots tenants upgrade race release
-SOAK       := $(SOAK_PARTS:%=soak-%)
-# At full size, a test on real nodes needs the machine to itself.
-SOAK_ENV    = E2E_JOBS=1
+.PHONY: soak
+soak: ## run the rare cases and the full sizes (root; hours; `make soak-PART` runs one part of `tools/soak list`)
+	@tools/soak run
 
-.PHONY: soak soak-parts $(SOAK)
-soak: ## run the long and full-size tests (root; hours; `make soak-PART` runs one of `make soak-parts`)
-	$(MAKE) --keep-going --jobs=1 $(SOAK)
-
-soak-parts:
-	@echo $(SOAK_PARTS)
-
-$(SOAK): soak-%: kubernetes $(MINIO)/installed test-debs
-	$(TEST_ENV) $(SOAK_ENV) tools/soak run $* $(SOAK_FLAGS)
-
-# What some parts run or need besides their tests.
-soak-newest: test-newest
-soak-newest: override KUBEBUILDER_ASSETS = $(NEWEST)
-soak-stores: stores $(RCLONE)/installed
-soak-stores: SOAK_ENV += NODE_MOUNTS_STORES=$(STORES) PATH="$(RCLONE)/bin:$$PATH"
-soak-bridge: test-wine
-soak-hostile: test-oldest
-soak-race: race
-soak-release: release
-soak-release: SOAK_ENV = $(RELEASE_TEST_ENV)
-soak-operations soak-kernels: SOAK_ENV =
-soak-buckets: SOAK_FLAGS = -parallel 4
-# Its five cases must run at once.
-soak-bucket-checker: SOAK_FLAGS = -parallel 5
-
-# The last release before this commit or, until there is one, a fixed commit.
-UPGRADE_FROM ?= $(or $(shell git describe --tags --abbrev=0 --match 'v[0-9]*' --exclude '*-*' HEAD^ 2>/dev/null),1553ea01)
-
-soak-upgrade: ## upgrade two busy nodes from the last release, and roll back (root; UPGRADE_FROM=REVISION)
-soak-upgrade: SOAK_ENV = NODE_MOUNTS_PREVIOUS=$$(tools/previous-version $(UPGRADE_FROM) $(CACHE))
+soak-%:
+	@tools/soak run $*
 
 .PHONY: clean
 clean: ## remove bin/ and dist/ (the tools stay in the cache)

@@ -19,7 +19,7 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "names=$(make -s soak-parts | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
+        run: echo "names=$(tools/soak parts | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
 
   soak:
     needs: parts
@@ -28,7 +28,7 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 360
     # As in ci.yml, whose containerd and gVisor it uses.
     container:
       image: golang:1.26-bookworm

@@ -28,7 +28,7 @@ import (
 // server is an API server with the chart's CRDs.
 type server struct{ api rest.Interface }
 
-//soak:also controller
+//soak:also mounts
 func TestTheAPIServer(t *testing.T) {
 	config := rest.CopyConfig(apiserver.Start(t).Admin)
 	config.QPS = -1

@@ -33,7 +33,7 @@ func rcloneScripts(t *testing.T) (toBucket, toVolume string) {
 	return scripts[0], scripts[1]
 }
 
-//soak:only stores
+//soak:only workspaces
 func TestRcloneMovesAStoreToABucketAndBack(t *testing.T) {
 	const root = "shared/.node-mounts/store"
 	server := storetest.StartMinIO(t)

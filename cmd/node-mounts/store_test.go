@@ -114,7 +114,7 @@ func repair(t *testing.T, u user, server *storetest.S3) {
 
 // Garage ignores conditional writes.
 //
-//soak:only stores
+//soak:only workspaces
 func TestABucketThatCannotFenceTakesOnlyABackup(t *testing.T) {
 	server := storetest.StartGarage(t)
 	u := newUser(t, server.Env()...).with("URL=" + server.URL("backup"))

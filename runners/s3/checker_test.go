@@ -56,7 +56,7 @@ func refuses(operation string, err syscall.Errno) bool {
 
 // Random operations of several processes are compared with a model.
 //
-//soak:also bucket-checker
+//soak:also filesystems
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	for _, c := range []struct {
 		name                          string
@@ -168,7 +168,7 @@ func (m *mount) replace(s *server, e *endpoint) *mount {
 
 // Two nodes write the same files: each object is always one writer's, whole.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestTwoNodesThatWriteTheSameFiles(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)

@@ -23,13 +23,10 @@ import (
 // sessions returns the lifetime of a session, and how often it is renewed while a file is read. Renewal
 // at half of the lifetime leaves the runner seconds to fetch it; with less, a busy machine uses an expired one.
 func sessions() (ttl time.Duration, count int) {
-	if soak.Enabled() {
-		return 12 * time.Second, 20
-	}
-	return 4 * time.Second, 5
+	return soak.Size(4*time.Second, 12*time.Second), soak.Size(5, 20)
 }
 
-//soak:also buckets
+//soak:also filesystems
 func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	ttl, count := sessions()
 	s := startServer(t)

@@ -67,7 +67,7 @@ func (m *mount) add(name, text string, flags int, off int64) error {
 
 // The kernel reads ahead, and with many threads its requests are served in another order.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestEveryReadIsTheObject(t *testing.T) {
 	const readers = 4
 	rounds := sample(25)

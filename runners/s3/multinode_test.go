@@ -551,7 +551,7 @@ func TestAnIdleDescriptorHidesNoNewerFile(t *testing.T) {
 
 // The kernel still knows the file that was there, and the program does not.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestTruncateThatReturnsZeroTruncates(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("old"))
@@ -691,7 +691,7 @@ func withLatency(t *testing.T, s *server) (url string) {
 
 // The same race with random delays: a program saves its state while others open it.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestAProcessCanSaveItsStateWhileOthersReadIt(t *testing.T) {
 	for what, flags := range map[string]int{"to read": os.O_RDONLY, "to append": os.O_WRONLY | os.O_APPEND} {
 		t.Run(what, func(t *testing.T) {

@@ -41,7 +41,7 @@ func (f *fakeS3) countUploads() *atomic.Int64 {
 
 // HDF5 reads and rewrites the nodes of its index all over the file. No operation may fail, unlike in the checker.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestAFileLargerThanTheCacheAllowsAnyAccess(t *testing.T) {
 	f, _, file := startStream(t)
 	seed := checkSeed(t)

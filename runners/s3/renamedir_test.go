@@ -126,7 +126,7 @@ func TestADirectoryRenameKeepsWhatAnotherPodWritesMeanwhile(t *testing.T) {
 	other.wantContent("old/a", "newer")
 }
 
-//soak:also buckets
+//soak:also filesystems
 func TestTwoPodsThatRenameOneDirectoryLoseNoFile(t *testing.T) {
 	a, b := mountFakeS3(t, (*fakeS3).ServeHTTP)
 	for round := range sample(50) {

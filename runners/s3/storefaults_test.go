@@ -76,7 +76,7 @@ func TestStoresLetTheLoserOfAMkdirRaceFindTheDirectory(t *testing.T) {
 	forEachStore(t, race)
 }
 
-//soak:also buckets
+//soak:also filesystems
 func TestStoresLetRacingMkdirsSucceedOrFindTheDirectory(t *testing.T) {
 	forEachStore(t, func(t *testing.T, s *realStore) {
 		p := s.newPrefix(t)

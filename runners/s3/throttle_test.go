@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-//soak:also buckets
+//soak:also filesystems
 func TestThrottlingDelaysEveryOperationButFailsNone(t *testing.T) {
 	s, f := startFakeS3(t)
 	for _, key := range []string{"read", "a/appended", "b/removed", "c/renamed", "d/listed", "e/moved/file"} {

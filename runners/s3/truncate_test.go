@@ -35,7 +35,7 @@ func TestTruncateAppliesToAnotherNodesUpload(t *testing.T) {
 
 // The kernel sends RELEASE only after close(2) has returned.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestTruncateUploadsRightAfterAClose(t *testing.T) {
 	s, m := mountBucket(t)
 	for i := range sample(1500) {

@@ -191,7 +191,7 @@ func endsLate(t *testing.T, fault string) {
 
 // The kernel releases a descriptor some time after its close.
 //
-//soak:also buckets
+//soak:also filesystems
 func TestAFileIsReplacedRightAfterItsClose(t *testing.T) {
 	s, m := mountBucket(t)
 	var before, after map[string]int

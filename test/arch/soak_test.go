@@ -17,12 +17,12 @@ const soakPackage = modulePath + "/test/soak"
 
 func TestEveryTestWithASoakSizeIsInAPartOfTheSoak(t *testing.T) {
 	dir, _ := module(t)
-	makefile, err := os.ReadFile(filepath.Join(dir, "Makefile"))
+	script, err := os.ReadFile(filepath.Join(dir, "tools/soak"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, rest, _ := strings.Cut(string(makefile), "\nSOAK_PARTS := ")
-	parts, _, _ := strings.Cut(rest, "\n")
+	_, rest, _ := strings.Cut(string(script), "\nparts=(")
+	parts, _, _ := strings.Cut(rest, ")")
 	for _, moduleDir := range []string{".", "runners/s3"} {
 		sources, err := walk(filepath.Join(dir, moduleDir))
 		if err != nil {
@@ -59,9 +59,9 @@ func TestATestThatNoPartOfTheSoakRunsIsFound(t *testing.T) {
 	}
 	want := []string{
 		"a/a.go:2: only test files may import test/soak",
-		"a/b_test.go:5: call soak.Enabled or soak.Size instead",
+		"a/b_test.go:5: call soak.Size instead",
 		"a/c_test.go:2: TestForgotten has a soak size, but no //soak: directive",
-		`a/c_test.go:5: "//soak:only gone" must be //soak:also or //soak:only with one of SOAK_PARTS`,
+		`a/c_test.go:5: "//soak:only gone" must be //soak:also or //soak:only with one of the parts of tools/soak`,
 		"a/c_test.go:7: the directive must be in the doc comment of a top-level test",
 		"b/a_test.go:3: a soak-only test is also called TestInAnUnknownPart",
 	}
@@ -141,7 +141,7 @@ func directiveProblems(s source, sized map[string]bool, parts []string) (problem
 			case !testDocs[group]:
 				problems = append(problems, s.at(c.Pos())+": the directive must be in the doc comment of a top-level test")
 			case !valid.MatchString(c.Text):
-				problems = append(problems, fmt.Sprintf("%s: %q must be //soak:also or //soak:only with one of SOAK_PARTS", s.at(c.Pos()), c.Text))
+				problems = append(problems, fmt.Sprintf("%s: %q must be //soak:also or //soak:only with one of the parts of tools/soak", s.at(c.Pos()), c.Text))
 			}
 		}
 	}
@@ -152,7 +152,7 @@ func directiveProblems(s source, sized map[string]bool, parts []string) (problem
 func soakVariableUses(s source) (problems []string) {
 	ast.Inspect(s.file, func(n ast.Node) bool {
 		if literal, ok := n.(*ast.BasicLit); ok && strings.HasPrefix(literal.Value, `"NODE_MOUNTS_SOAK`) {
-			problems = append(problems, s.at(n.Pos())+": call soak.Enabled or soak.Size instead")
+			problems = append(problems, s.at(n.Pos())+": call soak.Size instead")
 		}
 		return true
 	})

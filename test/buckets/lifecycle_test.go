@@ -67,7 +67,7 @@ func TestRestartingTheAgentDoesNotDisruptMounts(t *testing.T) {
 	}
 }
 
-//soak:also buckets
+//soak:also filesystems
 func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))

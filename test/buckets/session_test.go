@@ -30,7 +30,7 @@ const hour = time.Hour
 // sessionLength is how long the sessions of these tests last.
 const sessionLength = 8 * time.Second
 
-//soak:also buckets
+//soak:also filesystems
 func TestAnOpenFileStaysReadableAcrossSessionExpiry(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

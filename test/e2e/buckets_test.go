@@ -24,21 +24,12 @@ import (
 // bucketName is the bucket of these tests, on a server of the lab.
 const bucketName = "team-data"
 
-func bucketsSurviveComponentRestarts(t *testing.T, w *world, s3 *s3test.Server) {
-	s3.Put(bucketName, "data", []byte("data\n"))
-	s3.Put(bucketName, "large", make([]byte, 64<<20)) // each mount of it begins without a page in a cache
-	for _, story := range []struct {
-		name string
-		run  func(*testing.T, *world, *s3test.Server)
-	}{
-		{"a bucket is mounted and unmounted in a running Pod", bucketComesAndGoes},
-		{"Pods share the daemon of a read-only bucket", bucketShared},
-		{"verify finds the supervisor", supervisorVerified},
-		{"the agent, kubelet and containerd are replaced under a bucket", bucketStays},
-		{"the supervisor is replaced under a bucket", supervisorReplaced},
-		{"a fake supervisor is rejected", supervisorImitated},
-	} {
-		t.Run(story.name, func(t *testing.T) { story.run(t, w, s3) })
+// bucketRunner fills the bucket, and returns a function that runs a subtest on it.
+func (w *usernsWorld) bucketRunner(t *testing.T) func(name string, test func(*testing.T, *world, *s3test.Server)) {
+	w.s3.Put(bucketName, "data", []byte("data\n"))
+	w.s3.Put(bucketName, "large", make([]byte, 64<<20)) // each mount of it begins without a page in a cache
+	return func(name string, test func(*testing.T, *world, *s3test.Server)) {
+		t.Run(name, func(t *testing.T) { test(t, w.world, w.s3) })
 	}
 }
 

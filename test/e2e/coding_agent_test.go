@@ -34,7 +34,7 @@ kubectl -n datalayer-runtimes get pods -l app=assistant -o jsonpath='{.items[*].
 // TestCodingAgentGuideWorksWithABucket follows the page on two nodes without a storage class. TestDocumentedCommandsWork
 // runs the quickstart with a volume.
 //
-//soak:only guides
+//soak:only operations
 func TestCodingAgentGuideWorksWithABucket(t *testing.T) {
 	first := startNode(t, nil)
 	second, err := first.Join(within(t, 3*time.Minute), t.TempDir())

@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/fscheck"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // fscheckPasses makes the checker's system calls inside the sandbox.
@@ -24,7 +25,7 @@ func fscheckPasses(t *testing.T, w *cowWorld, pods tenants) {
 		m.Size = 256 << 20
 		w.mustGrant(t, p, m)
 		fscheck.Check(t, fscheck.Options{
-			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(scaled(3, 60)) * time.Second, Processes: 2,
+			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(soak.Size(3, 60)) * time.Second, Processes: 2,
 			Command: func(env []string) *exec.Cmd {
 				kubectl := []string{"--kubeconfig", w.Kubeconfig(), "exec", "-i", "-n", p.Namespace, p.Name, "--", "env"}
 				return exec.Command(filepath.Join(os.Getenv(assetsEnv), "kubectl"), slices.Concat(kubectl, env, []string{"tenant"})...)
@@ -40,7 +41,7 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 		copy grant.Mount
 		tree string // of the shadow copy
 	}
-	for range scaled(1, 8) {
+	for range soak.Size(1, 8) {
 		var checkpoints [len(pods)][]checkpoint
 		pods.each(t, func(t *testing.T, p *corev1.Pod) {
 			shadow := home(fmt.Sprint("shadow-", rand.Uint32()))
@@ -50,7 +51,7 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			base := filepath.Join(w.copyDir(t, p), "base")
 			before := snapshot(t, base)
 			w.createShadow(t, p, appDir, shadowDir)
-			for range scaled(2, 5) {
+			for range soak.Size(2, 5) {
 				// Few operations at a time, so that much of the base is left for the snapshots.
 				seed, count := rand.Uint64(), 10+rand.IntN(100)
 				t.Logf("seed %d, %d operations", seed, count)

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/loopdevices"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // From linux/fs.h.
@@ -106,7 +107,7 @@ func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSave) {
 // agentKilledWhileFrozen kills every process in the cgroup of the agent's container, so only a watchdog
 // that has left it can thaw the copy.
 func agentKilledWhileFrozen(t *testing.T, w *cowWorld, pods tenants) {
-	for _, p := range pods[:scaled(1, 2)] { // kubelet delays the second restart
+	for _, p := range pods[:soak.Size(1, 2)] { // kubelet delays the second restart
 		workspace := w.asWorkspace(t, scratch("scratch"))
 		w.mustGrant(t, p, workspace)
 		w.in(t, p, "sh", "-c", "echo kept >"+inPod+"/scratch/before")

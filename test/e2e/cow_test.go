@@ -19,7 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/test/loopdevices"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const (
@@ -45,20 +44,18 @@ type tenants [2]*corev1.Pod
 
 // TestCopyOnWriteMounts runs its subtests in order, on one node and mostly in the same two Pods.
 //
-//soak:only copies
+//soak:only workspaces
 func TestCopyOnWriteMounts(t *testing.T) {
 	w := newCowWorld(t)
 	if !t.Run("the guide works", func(t *testing.T) { followCopyGuide(t, w, firstMountManifest(t)) }) {
 		return // it enables the mode
 	}
 	t.Run("the guides to workspaces, forks and exports work", func(t *testing.T) { followWorkspaceGuides(t, w, firstMountManifest(t)) })
-	if soak.Enabled() {
-		t.Run("the guides work under gVisor", func(t *testing.T) {
-			w.configureGVisor(t, noDentryCache)
-			followCopyGuide(t, w, gVisorManifest(t))
-			followWorkspaceGuides(t, w, gVisorManifest(t))
-		})
-	}
+	t.Run("the guides work under gVisor", func(t *testing.T) {
+		w.configureGVisor(t, noDentryCache)
+		followCopyGuide(t, w, gVisorManifest(t))
+		followWorkspaceGuides(t, w, gVisorManifest(t))
+	})
 	pods := w.runTenants(t, "tenant", nil) // gVisor has its default cache, as on GKE
 	run := func(name string, test func(*testing.T, *cowWorld, tenants)) {
 		t.Run(name, func(t *testing.T) {
@@ -75,15 +72,13 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("a workspace and its snapshots equal a shadow copy", copiesEqualTheirShadows)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
 	run("the agent creates the nodes of new loop devices", moreCopiesThanLoopDevices)
-	if soak.Enabled() {
-		t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })
-		run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
-		run("a save completes when its controller is killed", controllerKilledDuringSave)
-		run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
-			changesSurvive(t, w, pods, func() { w.replaceAgent(t) })
-		})
-		run("changes survive a reboot", changesSurviveAReboot)
-	}
+	t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })
+	run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
+	run("a save completes when its controller is killed", controllerKilledDuringSave)
+	run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
+		changesSurvive(t, w, pods, func() { w.replaceAgent(t) })
+	})
+	run("changes survive a reboot", changesSurviveAReboot)
 	t.Run("deleted Pods leave nothing", func(t *testing.T) {
 		for _, p := range pods {
 			w.discardAll(t, p)

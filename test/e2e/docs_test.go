@@ -27,7 +27,7 @@ import (
 // A new user pastes the commands of the pages, in their order, on an empty cluster with the usual storage class of kind
 // and k3s. They run the quickstart, remove it, and then install by hand.
 //
-//soak:also guides
+//soak:also operations
 func TestDocumentedCommandsWork(t *testing.T) {
 	n := startNode(t, nil)
 	provision(t, n)

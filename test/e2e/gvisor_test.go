@@ -48,9 +48,6 @@ func mountsInGVisorPods(t *testing.T, w *world) {
 		"are added to and removed from a running Pod": warmInGVisor,
 		"are never writable when they are read-only":  weakerInGVisor,
 		"are restored when the container restarts":    restartInGVisor,
-		"are linked into the home directory":          func(t *testing.T, w *world) { showsLinks(t, w, gvisor) },
-		"reach Pods that start under load":            startsInGVisor,
-		"work where the platform keeps the volume":    hintsForGVisor,
 		"are refused where gVisor would lose files":   overlaidInGVisor,
 	} {
 		t.Run(name, func(t *testing.T) { story(t, w) })

@@ -14,7 +14,7 @@ const (
 
 // TestRootsRunHarborsTasks starts the page's pool, and runs testdata/sdk/test_harbor.py.
 //
-//soak:only roots
+//soak:only sandboxes
 func TestRootsRunHarborsTasks(t *testing.T) {
 	w := newRootWorld(t)
 	w.addNode(t)

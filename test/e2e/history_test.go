@@ -27,7 +27,7 @@ const (
 
 // TestHistoryLosesNothing rewinds in every way, and kills our components. TestTwoNodes mixes rewinds with forks.
 //
-//soak:only history
+//soak:also workspaces
 func TestHistoryLosesNothing(t *testing.T) {
 	c, _ := newTwoNodesWithBucket(t, nil)
 	run := c.runner(t)

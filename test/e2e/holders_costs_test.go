@@ -1,3 +1,5 @@
+//go:build bench
+
 package e2e_test
 
 import (
@@ -12,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -26,9 +29,11 @@ type holderCost struct {
 	cold, first, bind, later []time.Duration
 }
 
-// measureHolders writes a section of docs/performance.md. It measures both sides of each comparison alternately.
-func measureHolders(t *testing.T, w *holderWorld) {
+// TestHoldersAreMeasured measures both sides of each comparison alternately.
+func TestHoldersAreMeasured(t *testing.T) {
 	r := newReport("Volumes and images", "make bench BENCH=Holders")
+	w := newHolderWorld(t)
+	w.upgrade(t, "profile=sandboxes")
 	w.createClaims(t, testClaim{name: "timed-local"}, testClaim{name: "timed-fuse", driver: fuseDriver})
 	costs := []*holderCost{
 		{what: "`local` volume", mount: claimMount("timed-local"), volume: claimSource("timed-local")},
@@ -62,8 +67,7 @@ func measureHolders(t *testing.T, w *holderWorld) {
 	w.removeAll(t, warm[:]...)
 	w.noHolderLeft(t)
 	r.holderCosts(costs)
-	t.Logf("\n%s", r)
-	r.write(t, "holders", "Volumes and images, on a real node")
+	r.submit(t, "holders", "Volumes and images, on a real node")
 }
 
 // timeColdPod returns the time from the creation of a Pod with this volume until a watcher has it Ready.
@@ -96,8 +100,8 @@ turns (minimum to maximum).
 	r.table("Source", "first grant", "new Pod", "ratio", "within 1.2")
 	for _, c := range costs {
 		compare(c.what, c.first, c.cold, 1.2)
-		r.compare("Mount: "+strings.ReplaceAll(c.what, "`", ""), medianBar("new Pod", c.cold),
-			medianBar("first grant on a node", c.first), medianBar("further grants of it", c.later))
+		r.compare("Mount: "+strings.ReplaceAll(c.what, "`", ""), results.Median("new Pod", c.cold),
+			results.Median("first grant on a node", c.first), results.Median("further grants of it", c.later))
 	}
 	r.printf("\nWith the holder running, beside a bind of a home folder; %d turns.\n", laterGrantTurns)
 	r.table("Source", "grant", "bind", "ratio", "within 1.5")

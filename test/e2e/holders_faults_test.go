@@ -52,26 +52,22 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 		}
 	}
 	run("holders are killed, and the next ones evicted", holdersAreKilledAndEvicted)
-	if soak.Enabled() {
-		components := []string{node.Kubelet, "agent", node.Containerd, "controller"}
-		for i, component := range components {
-			run("holders are deleted, and then "+component+" is killed", func(t *testing.T, r *faultRun) { holdersAreDeleted(t, r, component) })
-			order := slices.Concat(components[i:], components[:i]) // over all rotations, each component is killed at each step
-			run(fmt.Sprint("kill ", order), func(t *testing.T, r *faultRun) { killAtEachStep(t, r, order) })
-		}
-		for _, component := range components {
-			run("holders are killed without "+component, func(t *testing.T, r *faultRun) { holdersAreKilledWithout(t, r, component) })
-		}
-		run("the node reboots", nodeReboots)
+	components := []string{node.Kubelet, "agent", node.Containerd, "controller"}
+	for i, component := range components {
+		run("holders are deleted, and then "+component+" is killed", func(t *testing.T, r *faultRun) { holdersAreDeleted(t, r, component) })
+		order := slices.Concat(components[i:], components[:i]) // over all rotations, each component is killed at each step
+		run(fmt.Sprint("kill ", order), func(t *testing.T, r *faultRun) { killAtEachStep(t, r, order) })
 	}
+	for _, component := range components {
+		run("holders are killed without "+component, func(t *testing.T, r *faultRun) { holdersAreKilledWithout(t, r, component) })
+	}
+	run("the node reboots", nodeReboots)
 	t.Run("a held mount keeps its holder", func(t *testing.T) { heldMountKeepsItsHolder(t, w, pods) })
 	w.removeAll(t, pods[:]...)
-	if soak.Enabled() {
-		w.configureGVisor(t, `dcache = "-1"`) // the default
-		pods = w.runTenants(t, "cached", withPullSecret)
-		run("holders are killed under gVisor's dentry cache", holdersAreKilledUnderCache)
-		w.removeAll(t, pods[:]...)
-	}
+	w.configureGVisor(t, `dcache = "-1"`) // the default
+	pods = w.runTenants(t, "cached", withPullSecret)
+	run("holders are killed under gVisor's dentry cache", holdersAreKilledUnderCache)
+	w.removeAll(t, pods[:]...)
 	w.noHolderLeft(t)
 }
 
@@ -180,17 +176,14 @@ func (w *holderWorld) deleteHolders(t *testing.T, options metav1.DeleteOptions) 
 	return all.Items
 }
 
-// awaitTeardown waits until kubelet has stopped Pods and unmounted their volumes. The soak test also waits until it has
-// removed their sandboxes, which it does once a minute.
+// awaitTeardown waits until kubelet has stopped Pods, unmounted their volumes, and removed their sandboxes, which it
+// does once a minute.
 func (w *holderWorld) awaitTeardown(t *testing.T, pods []corev1.Pod) {
 	t.Helper()
 	for _, p := range pods {
 		must(t, node.Until(within(t, 3*time.Minute), "the teardown of "+p.Name, func(ctx context.Context) error {
 			if _, err := os.Stat(w.Path(w.KubeletDir(), "pods", string(p.UID))); err == nil {
 				return errors.New("kubelet has its directory")
-			}
-			if !soak.Enabled() {
-				return nil
 			}
 			ids, err := w.Run(ctx, "ctr", "-n", "k8s.io", "containers", "list", "-q", `labels."io.kubernetes.pod.uid"==`+string(p.UID))
 			if err == nil && len(ids) > 0 {
@@ -355,7 +348,7 @@ func (w *holderWorld) componentPod(t *testing.T, component string) (found *corev
 }
 
 func heldMountKeepsItsHolder(t *testing.T, w *holderWorld, pods tenants) {
-	for _, p := range pods[:scaled(1, 2)] {
+	for _, p := range pods[:soak.Size(1, 2)] {
 		w.mustGrant(t, p, claimMount("on-fuse"))
 		writer := w.begin(t, p, "append-through", "-record", "/tmp/record", inPod+"/on-fuse/held-"+p.Name)
 		w.request(t, p)

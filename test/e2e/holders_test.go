@@ -17,7 +17,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/test/node"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const pullSecret = "pull"
@@ -30,7 +29,7 @@ type holderWorld struct {
 
 // TestVolumesAndImages runs its subtests in order on one node. Each leaves no holder.
 //
-//soak:only volumes
+//soak:only mounts
 func TestVolumesAndImages(t *testing.T) {
 	w := newHolderWorld(t)
 	run := func(name string, test func(*testing.T, *holderWorld)) {
@@ -44,39 +43,28 @@ func TestVolumesAndImages(t *testing.T) {
 	w.upgrade(t, "profile=sandboxes")
 	w.mustKubectl(t, "label", "namespace", runtimes, "pod-security.kubernetes.io/enforce=restricted")
 
-	if fullSize() {
-		run("costs", measureHolders)
-	}
 	run("the next sandbox finds the files of a claim", claimsOutliveSandboxes)
 	run("an image is run, changed and forked", imagesAreMounted)
 	run("a loaded image needs allowCached", loadedImageIsMounted)
 	run("refusals have a code and a reason", refusalsAreExplained)
 	run("a full, tainted and cordoned node gets a holder", closedNodeGetsAHolder)
-	if soak.Enabled() { // before the first reboot, which ends provision
-		run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
-	}
+	// This runs before the first reboot, which ends provision.
+	run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
 	run("faults lose nothing", faultsLoseNothing)
-	if soak.Enabled() {
-		run("a copy of an image survives a moved tag", movedTagKeepsTheChanges)
-		run("so does a workspace, also in the next Pod", workspaceKeepsItsImage)
-		run("an allowed driver may attach", allowedDriverAttaches)
-		run("only an eviction ends a holder that is in use", gracePeriodIsBounded)
-	}
+	run("a copy of an image survives a moved tag", movedTagKeepsTheChanges)
+	run("so does a workspace, also in the next Pod", workspaceKeepsItsImage)
+	run("an allowed driver may attach", allowedDriverAttaches)
+	run("only an eviction ends a holder that is in use", gracePeriodIsBounded)
 
 	w.upgrade(t, "holders.linger=1h")
 	run("a ReadWriteOncePod claim is handed over", exclusiveClaimIsHandedOver)
-	if soak.Enabled() {
-		run("claims move between nodes, also from a dead one", claimsMoveBetweenNodes)
-	}
+	run("claims move between nodes, also from a dead one", claimsMoveBetweenNodes)
 	run("lingering holders block nothing", lingeringHoldersBlockNothing)
 }
 
 func newHolderWorld(t *testing.T) *holderWorld {
-	w := &holderWorld{cowWorld: &cowWorld{world: newWorld(t, setup{bare: true, workers: soak.Enabled(), node: func(o *node.Options) {
-		o.BindMounts = map[string]string{programsInNode: programsDir()}
-		if soak.Enabled() { // for a second node
-			o.BindMounts[volumesDir] = t.TempDir()
-		}
+	w := &holderWorld{cowWorld: &cowWorld{world: newWorld(t, setup{bare: true, workers: true, node: func(o *node.Options) {
+		o.BindMounts = map[string]string{programsInNode: programsDir(), volumesDir: t.TempDir()} // a second node shares the volumes
 	}})}}
 	w.offerGVisor(t)
 	w.configureGVisor(t, noDentryCache)

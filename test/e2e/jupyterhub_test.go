@@ -65,7 +65,7 @@ unset BASH_ENV
 // TestJupyterHubServersGetTheirFolders runs every command of docs/guides/jupyterhub.md, in order, on an empty cluster.
 // The real hub and KubeSpawner start real Jupyter servers from the page's values.
 //
-//soak:only guides
+//soak:only operations
 func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 	n := startNode(t, nil)
 	image := importAgent(t, n)
@@ -248,11 +248,8 @@ func homeOutlivesServer(t *testing.T, w *world, r reader, u hubUser) {
 }
 
 func homesAreOnTheSharedVolume(t *testing.T, w *world, r reader) {
-	users := []hubUser{{"grace", gvisor, 2000}}
-	if soak.Enabled() {
-		users = append(users, hubUser{"ada", "", 1000}, hubUser{"joan", gvisor, 1000}, hubUser{"mary", "", 2000})
-	}
-	for _, u := range users {
+	users := []hubUser{{"grace", gvisor, 2000}, {"ada", "", 1000}, {"joan", gvisor, 1000}, {"mary", "", 2000}}
+	for _, u := range users[:soak.Size(1, len(users))] {
 		homeOutlivesServer(t, w, r, u)
 		for _, name := range []string{".", "thesis.ipynb"} {
 			var st syscall.Stat_t

@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // mountedAtTheCrash counts the mounts that crashesOnce saw before it crashed.
@@ -72,7 +73,7 @@ func crashes(t *testing.T, w *world) {
 	})
 	// How far the grant is when the program crashes, the machine decides here;
 	// crashesInMidGrant decides it itself.
-	for round := range scaled(1, 3) {
+	for round := range soak.Size(1, 3) {
 		t.Run(fmt.Sprintf("as a grant goes on, %d", round), func(t *testing.T) {
 			var mounts []grant.Mount
 			var targets []string

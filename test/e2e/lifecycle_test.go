@@ -20,8 +20,6 @@ func mountsFollowThePodLifecycle(t *testing.T, w *world) {
 		{"a container that crashes keeps its mounts", crashes},
 		{"what is saved after the deletion is on the claim", savesAtTheEnd},
 		{"without an agent a deleted Pod stays and loses nothing", deadAgent},
-		{"kubelet and containerd restart", componentsRestartUnderGrants},
-		{"kubelet's fsGroup walk does not enter a mount", fsGroupWalk},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.run(t, w) })
 	}

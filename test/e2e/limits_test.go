@@ -45,7 +45,7 @@ import (
 //   - the agent's workers: TestBlockedReconcilesDoNotKeepOtherPodsWaiting. The rate of Events is client-go's
 //   - the order of turns: TestUsersTakeTurnsInTheQueue
 //
-//soak:only tenants
+//soak:only mounts
 func TestOneUserCannotHurtAnotherTeam(t *testing.T) {
 	w := newTeamsWorld(t)
 	before := w.components(t)

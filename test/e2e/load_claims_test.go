@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path"
 	"testing"
 	"time"
 
@@ -72,6 +73,24 @@ func (w *world) warmUp(t *testing.T, name string, size int) {
 	}))
 }
 
+// watching returns the command for both new and warm Pods. The command reads the file in the folder as soon as it can,
+// and leaves one of its own there, whose time is the kernel's, so the test does not have to poll. Then it prints what
+// it has seen.
+func watching(folder string) []string {
+	return []string{"sh", "-c", `until read line <` + folder + `/file; do usleep 1000; done 2>/dev/null; : >` + folder + `/seen
+echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant wait`}
+}
+
+// folder makes one with a file that the Pods' user may write beside.
+func (w *world) folder(t *testing.T, name string) string {
+	t.Helper()
+	dir := w.claim("home/users", name)
+	must(t, os.MkdirAll(dir, 0o755))
+	must(t, os.WriteFile(path.Join(dir, "file"), []byte(name+"\n"), 0o644))
+	must(t, os.Chown(dir, client.DefaultUser, client.DefaultGroup))
+	return dir
+}
+
 // claimHome asks for a sandbox of a pool, with a home folder.
 func (w *world) claimHome(t *testing.T, pool int, name string) {
 	t.Helper()
@@ -79,20 +98,10 @@ func (w *world) claimHome(t *testing.T, pool int, name string) {
 	w.make(t, "MountBinding", name, fields{"pods": fields{"sandboxClaim": name}, "mounts": []fields{{"target": "home", "home": fields{"path": "home/users/" + name}}}})
 }
 
-// claimsWithHomes has its own part of the performance page.
-func claimsWithHomes(t *testing.T, w *world, r *report) {
-	w.agentSandbox(t)
-	t.Run("from the claim to the application", func(t *testing.T) { claimLatency(t, w, r) })
-	t.Run("ways to grant", func(t *testing.T) { waysToGrant(t, w, r) })
-	t.Run("many at once", func(t *testing.T) { manyAtOnce(t, w) })
-}
-
 // manyAtOnce has many people come at once, and both controllers killed meanwhile.
 func manyAtOnce(t *testing.T, w *world) {
-	size := scaled(4, 20)
-	if soak.Enabled() {
-		size = min(100, w.room(t))
-	}
+	w.agentSandbox(t)
+	size := soak.Size(4, min(100, w.room(t)))
 	w.pool(t, size)
 	people := make([]string, size)
 	for i := range people {

@@ -1,3 +1,5 @@
+//go:build bench
+
 package e2e_test
 
 import (
@@ -26,7 +28,7 @@ func waysToGrant(t *testing.T, w *world, r *report) {
 	}
 	p := w.run(t, pooled(t, name, nil))
 	ref := client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}
-	for range scaled(1, 21) {
+	for range 21 {
 		ctx := within(t, time.Minute)
 		timed(&annotation, func() { w.mustGrant(t, p, home(name)) })
 		w.mustGrant(t, p)

@@ -26,35 +26,19 @@ import (
 
 const grantsPerPod = 4
 
-// fullSize reports whether this is `make soak`, or a report is written.
-func fullSize() bool { return soak.Enabled() || os.Getenv(reportEnv) != "" }
-
-// scaled returns full in a full-size run, and quick otherwise.
-func scaled(quick, full int) int {
-	if fullSize() {
-		return full
-	}
-	return quick
+// TestLoad fills a node, first with Pods and then with claims.
+//
+//soak:only mounts
+func TestLoad(t *testing.T) {
+	w, auditLog := newAuditedWorld(t)
+	t.Run("all Pods of a full node get their mounts", func(t *testing.T) { fullNode(t, w, &report{}, auditLog, soak.Size(10, w.room(t))) })
+	t.Run("many claims at once get their home folders", func(t *testing.T) { manyAtOnce(t, w) })
 }
 
-// TestLoad is one node for several stories: the first wants it empty, and the last leaves it full.
-//
-//soak:only load
-func TestLoad(t *testing.T) {
-	audit := t.TempDir()
-	r, claims := newReport("On a real node", "make bench BENCH=Node"), newReport("Claims of agent-sandbox", "make bench BENCH=Claims")
-	w := newWorld(t, setup{set: []string{"profile=sandboxes"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
-	t.Run("a warm Pod gets its mount sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
-	if fullSize() { // it only measures
-		t.Run("gVisor beside runc", func(t *testing.T) { runcAndGVisor(t, w, r) })
-	}
-	t.Run("all Pods of a full node get their mounts", func(t *testing.T) { fullNode(t, w, r, filepath.Join(audit, "log")) })
-	t.Run("claims get their home folders", func(t *testing.T) { claimsWithHomes(t, w, claims) })
-	t.Logf("\n%s\n%s", r, claims)
-	if !t.Failed() {
-		r.write(t, "node", "A warm Pod and a new one, on a real node")
-		claims.write(t, "claims", "A claim of agent-sandbox, on a real node")
-	}
+// newAuditedWorld also returns the path of the log of the agent's requests.
+func newAuditedWorld(t *testing.T) (*world, string) {
+	dir := t.TempDir()
+	return newWorld(t, setup{set: []string{"profile=sandboxes"}, node: func(o *node.Options) { auditAgent(t, o, dir) }}), filepath.Join(dir, "log")
 }
 
 // auditAgent has the API server write down what the agent asks of it.
@@ -120,14 +104,14 @@ func (w *world) burden(t *testing.T) burden {
 	return burden{value("process_cpu_seconds_total"), value("process_resident_memory_bytes")}
 }
 
-func fullNode(t *testing.T, w *world, r *report, log string) {
+func fullNode(t *testing.T, w *world, r *report, log string, size int) {
 	for i := range grantsPerPod / 2 {
 		must(t, os.MkdirAll(w.claim("datasets", fmt.Sprintf("d%d", i)), 0o755))
 		must(t, os.WriteFile(w.claim("datasets", fmt.Sprintf("d%d", i), "file"), []byte("x"), 0o644))
 	}
 	start, nothing := w.burden(t), asked(t, log)
 	begin := time.Now()
-	pods := w.fill(t)
+	pods := w.fill(t, size)
 	filled := time.Since(begin)
 	idle, before := w.burden(t), asked(t, log)
 
@@ -192,10 +176,10 @@ func (w *world) room(t *testing.T) int {
 	return int(nodes.Items[0].Status.Allocatable.Pods().Value()) - len(there.Items)
 }
 
-// fill creates as many Pods as the node allows (fewer in a quick run), and waits until all are Ready.
-func (w *world) fill(t *testing.T) []*corev1.Pod {
+// fill creates Pods, and waits until all are Ready.
+func (w *world) fill(t *testing.T, count int) []*corev1.Pod {
 	t.Helper()
-	pods := make([]*corev1.Pod, scaled(10, w.room(t)))
+	pods := make([]*corev1.Pod, count)
 	for i := range pods {
 		pods[i] = w.create(t, pooled(t, fmt.Sprintf("p%03d", i), nil))
 	}

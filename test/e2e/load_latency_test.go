@@ -1,3 +1,5 @@
+//go:build bench
+
 package e2e_test
 
 import (
@@ -22,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -208,6 +211,15 @@ func (w *world) coldSandbox(t *testing.T, name string) time.Duration {
 }
 
 // claimLatency measures, in turns, how long a user of the agent-sandbox page waits for their application.
+func TestClaimsAreMeasured(t *testing.T) {
+	r := newReport("Claims of agent-sandbox", "make bench BENCH=Claims")
+	w := newWorld(t, setup{set: []string{"profile=sandboxes"}})
+	w.agentSandbox(t)
+	claimLatency(t, w, r)
+	waysToGrant(t, w, r)
+	r.submit(t, "claims", "A claim of agent-sandbox, on a real node")
+}
+
 func claimLatency(t *testing.T, w *world, r *report) {
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
 	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
@@ -220,20 +232,20 @@ func claimLatency(t *testing.T, w *world, r *report) {
 	alone := &claimScenario{title: "claim alone", user: bob, objects: withHome.objects[:1], steps: map[string][]time.Duration{}}
 	var cold []time.Duration
 	before := apiserver.ReadUsage(t, w.api)
-	for turn := range scaled(1, claimTurns) {
+	for turn := range claimTurns {
 		for _, s := range []*claimScenario{alone, withHome, withKeys} {
 			s.turn(t)
 		}
 		cold = append(cold, w.coldSandbox(t, fmt.Sprint("new-", turn)))
 	}
 	timed := apiserver.ReadUsage(t, w.api).Since(before)
-	for range scaled(1, 5) {
+	for range 5 {
 		withHome.countWrites(t)
 		withKeys.countWrites(t)
 	}
 	w.unmake(t, "SandboxWarmPool", withHome.pool())
 	w.unmake(t, "SandboxWarmPool", withKeys.pool())
-	r.compare("Until an application in agent-sandbox has its home folder", medianBar("new Sandbox", cold), medianBar("claim and MountBinding", withHome.steps[stepStarted]))
+	r.compare("Until an application in agent-sandbox has its home folder", results.Median("new Sandbox", cold), results.Median("claim and MountBinding", withHome.steps[stepStarted]))
 	r.claimSteps(cold, alone, withHome, withKeys)
 	r.claimWrites(withHome, withKeys)
 	r.printf("\nIn the timed turns, a MountBinding was written %.1f times, including its deletion.\n", float64(timed.Writes["mountbindings"])/float64(2*len(cold)))

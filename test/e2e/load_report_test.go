@@ -1,9 +1,10 @@
 package e2e_test
 
 import (
+	"cmp"
 	"fmt"
-	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,10 +13,6 @@ import (
 
 	"github.com/datalayer/node-mounts/test/bench/results"
 )
-
-// reportEnv is the directory docs, in which this run replaces its part of the performance page. Without
-// it, nothing is written.
-const reportEnv = "NODE_MOUNTS_REPORT"
 
 // report is what a run has measured: Markdown for test/bench/RESULTS.md, and the comparisons of its chart.
 type report struct {
@@ -28,20 +25,9 @@ type report struct {
 func newReport(heading, command string) *report {
 	var u unix.Utsname
 	_ = unix.Uname(&u) // the page is the same without it
-	r := &report{machine: fmt.Sprintf("Linux %s, %d cores, load average %s before the run, %s",
-		unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), loadAverage(), time.Now().UTC().Format(time.DateOnly))}
-	r.printf("## %s\n\nFrom one run of `%s`: kubelet, containerd and runc, with the API server and etcd on the same cores.\n%s.\n", heading, command, r.machine)
+	r := &report{machine: fmt.Sprintf("Linux %s, %d cores, %s", unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), time.Now().UTC().Format(time.DateOnly))}
+	r.printf("## %s\n\nFrom `%s`: kubelet, containerd and runc, with the API server and etcd on the same cores.\n%s.\n", heading, command, r.machine)
 	return r
-}
-
-// loadAverage shows how much else the machine had to do in the last minute.
-func loadAverage() string {
-	text, err := os.ReadFile("/proc/loadavg")
-	fields := strings.Fields(string(text))
-	if err != nil || len(fields) == 0 {
-		return "unknown"
-	}
-	return fields[0]
 }
 
 func (r *report) printf(format string, args ...any) { fmt.Fprintf(r, format, args...) }
@@ -64,15 +50,20 @@ func (r *report) compare(task string, other results.Bar, ours ...results.Bar) {
 	r.comparisons = append(r.comparisons, results.Comparison{Task: task, Ours: ours, Others: []results.Bar{other}})
 }
 
-func medianBar(label string, times []time.Duration) results.Bar {
-	return results.Took(label, median(times))
+// submit hands the report to `make bench`. title is that of its chart.
+func (r *report) submit(t *testing.T, name, title string) {
+	t.Helper()
+	t.Logf("\n%s", r)
+	chart := &results.Chart{Title: title, Comparisons: r.comparisons}
+	must(t, results.Submit(results.Part{Name: name, Machine: r.machine, Chart: chart, Details: results.Lines(r.String())}))
 }
 
-// write replaces the part of this name, unless -run has left out its tests. title is that of its chart.
-func (r *report) write(t *testing.T, name, title string) {
-	t.Helper()
-	if docs := os.Getenv(reportEnv); docs != "" && r.comparisons != nil {
-		chart := &results.Chart{Title: title, Comparisons: r.comparisons}
-		must(t, results.Update(docs, results.Part{Name: name, Machine: r.machine, Chart: chart, Details: results.Lines(r.String())}))
-	}
+func median[T cmp.Ordered](all []T) T {
+	sorted := slices.Sorted(slices.Values(all))
+	return sorted[len(sorted)/2]
+}
+
+func spread(all []time.Duration) string {
+	ms := func(d time.Duration) string { return fmt.Sprintf("%.0f", float64(d.Microseconds())/1000) }
+	return fmt.Sprintf("%s (%s to %s)", ms(median(all)), ms(slices.Min(all)), ms(slices.Max(all)))
 }

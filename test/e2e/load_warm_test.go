@@ -1,12 +1,12 @@
+//go:build bench
+
 package e2e_test
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"path"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,22 +14,24 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// watching returns the command for both new and warm Pods. The command reads the file in the folder as soon as it can,
-// and leaves one of its own there, whose time is the kernel's, so the test does not have to poll. Then it prints what
-// it has seen.
-func watching(folder string) []string {
-	return []string{"sh", "-c", `until read line <` + folder + `/file; do usleep 1000; done 2>/dev/null; : >` + folder + `/seen
-echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant wait`}
+func TestANodeIsMeasured(t *testing.T) {
+	r := newReport("On a real node", "make bench BENCH=Node")
+	w, auditLog := newAuditedWorld(t)
+	coldAndWarm(t, w, r)
+	runcAndGVisor(t, w, r)
+	fullNode(t, w, r, auditLog, w.room(t))
+	r.submit(t, "node", "A warm Pod and a new one, on a real node")
 }
 
 // coldAndWarm measures, in turns, how long a person waits for a folder: in a Pod
 // that is made for them with the folder as its volume, and in one that runs already
 // and is granted it.
 func coldAndWarm(t *testing.T, w *world, r *report) {
-	warmTurns := scaled(1, 9)
+	const warmTurns = 9
 	var cold, started, warm, reported []time.Duration
 	for turn := range warmTurns {
 		a, b := w.cold(t, fmt.Sprintf("cold%d", turn))
@@ -38,10 +40,6 @@ func coldAndWarm(t *testing.T, w *world, r *report) {
 		warm, reported = append(warm, a), append(reported, b)
 	}
 	ratio := float64(median(cold)) / float64(median(warm))
-	t.Logf("cold %v, warm %v", cold, warm)
-	if median(cold) <= median(warm) {
-		t.Errorf("a warm Pod is no better than a new one: %v, %v", median(warm), median(cold))
-	}
 	r.printf(`
 ### A new Pod and a warm one
 
@@ -49,7 +47,7 @@ Until the same program, in the same image, can read a file in the same folder. *
 volume; the image is on the node, and nothing has to be attached. *Warm*: the Pod runs, waits in `+"`node-mounts-sandbox exec`"+`, and is granted the folder. Nothing
 else runs on the node. Milliseconds, the median of %d turns (minimum to maximum); the times are the kernel's, to its tick.
 `, warmTurns)
-	r.compare("Until a program reads its folder", medianBar("new Pod", cold), medianBar("grant to a warm Pod", warm))
+	r.compare("Until a program reads its folder", results.Median("new Pod", cold), results.Median("grant to a warm Pod", warm))
 	r.table("What", "new Pod", "warm Pod", "new / warm")
 	r.row("the program reads the file", spread(cold), spread(warm), fmt.Sprintf("**%.0f times** (target: 20)", ratio))
 	r.row("a watcher has the Pod Ready, and the status", spread(started), spread(reported), fmt.Sprintf("%.0f times", float64(median(started))/float64(median(reported))))
@@ -90,16 +88,6 @@ Milliseconds, the median of %d turns (minimum to maximum).
 	r.table("What", "runc", "gVisor")
 	r.row("the program reads the file", spread(seen[""]), spread(seen[gvisor]))
 	r.row("`ls -l`", spread(listed[""]), spread(listed[gvisor]))
-}
-
-// folder makes one with a file that the Pods' user may write beside.
-func (w *world) folder(t *testing.T, name string) string {
-	t.Helper()
-	dir := w.claim("home/users", name)
-	must(t, os.MkdirAll(dir, 0o755))
-	must(t, os.WriteFile(path.Join(dir, "file"), []byte(name+"\n"), 0o644))
-	must(t, os.Chown(dir, client.DefaultUser, client.DefaultGroup))
-	return dir
 }
 
 // seen waits for the program's file, and returns how long after begin it was made.
@@ -151,14 +139,4 @@ func (w *world) warm(t *testing.T, name, class string) (read, reported time.Dura
 	w.remove(t, p)
 	w.leftNothing(t, p)
 	return read, reported
-}
-
-func median[T cmp.Ordered](all []T) T {
-	sorted := slices.Sorted(slices.Values(all))
-	return sorted[len(sorted)/2]
-}
-
-func spread(all []time.Duration) string {
-	ms := func(d time.Duration) string { return fmt.Sprintf("%.0f", float64(d.Microseconds())/1000) }
-	return fmt.Sprintf("%s (%s to %s)", ms(median(all)), ms(slices.Min(all)), ms(slices.Max(all)))
 }

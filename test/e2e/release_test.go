@@ -26,7 +26,7 @@ type releaseUser struct {
 
 // The node never gets the image that the other tests import: it pulls the one that the chart names.
 //
-//soak:only release
+//soak:only operations
 func TestReleaseInstallsFromItsFilesAlone(t *testing.T) {
 	n := startNode(t, nil)
 	w := &world{Node: n, api: n.Client(), operator: client.New(n.Client().CoreV1(), grant.NamesFor(""))}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // componentsRestartUnderGrants: neither the agent's Pod nor the sandbox ends, so
@@ -65,7 +66,7 @@ func withSecondVolume(r *client.Runtime) {
 // made, and again when the node boots. kubelet walks a new volume and gives
 // everything it finds to the Pod's group.
 func fsGroupWalk(t *testing.T, w *world) {
-	walkers := scaled(5, 20) // how many Pods kubelet prepares at once
+	walkers := soak.Size(5, 20) // how many Pods kubelet prepares at once
 	homes := map[string]map[string]string{}
 	var pods []*corev1.Pod
 	for i := range walkers {

@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -150,29 +149,30 @@ func pushAssets(t *testing.T) {
 	}
 }
 
-// testTinyRoots runs files of testdata/sdk under each runtime, with an image of busybox.
-func (w rootWorld) testTinyRoots(t *testing.T, files string) {
+// testTinyRoots runs a selection of testdata/sdk under each runtime, with an image of busybox.
+func (w rootWorld) testTinyRoots(t *testing.T, selections map[string]string) {
 	pushTinyImage(t)
 	for _, runtime := range rootRuntimes() {
 		t.Run(runtime.name, func(t *testing.T) {
 			w.startRootPool(t, runtime.name, runtime, w.Node)
 			defer w.unmake(t, "SandboxWarmPool", runtime.name)
-			w.pytest(t, runtime.name, files)
+			w.pytest(t, runtime.name, selections[runtime.name])
 		})
 	}
 }
 
 // TestARootSurvivesFailures continues the tests of roots in TestTheSDKsSandboxesHaveTheirUsersMounts.
 //
-//soak:only roots
+//soak:only sandboxes
 func TestARootSurvivesFailures(t *testing.T) {
-	newRootWorld(t).testTinyRoots(t, "test_root_failures.py test_processes.py")
+	const files = "test_root_failures.py test_processes.py"
+	newRootWorld(t).testTinyRoots(t, map[string]string{"runc": files, gvisor: "test_root.py " + files})
 }
 
 // TestRootsKeepInstalledSoftware runs testdata/sdk/test_root_software.py on two nodes, with real distributions and
 // package managers. These install from a mounted image, because test nodes reach no package index.
 //
-//soak:only roots
+//soak:only sandboxes
 func TestRootsKeepInstalledSoftware(t *testing.T) {
 	w := newRootWorld(t)
 	w.service.timeout = 45 * time.Minute // under gVisor on two busy cores, the installations alone take over 20
@@ -187,46 +187,4 @@ func TestRootsKeepInstalledSoftware(t *testing.T) {
 			w.pytest(t, runtime.name, "test_root_software.py")
 		})
 	}
-}
-
-// rootTimes is the output of testdata/sdk/root_times.py.
-type rootTimes struct {
-	Cold, First, Further, Resumed                []time.Duration
-	CompileOwn, CompileRoot, TestsOwn, TestsRoot []time.Duration
-}
-
-//soak:only roots
-func TestRootsAreMeasured(t *testing.T) {
-	r := newReport("A workspace as the root filesystem", "make bench BENCH=Root")
-	w := newRootWorld(t)
-	pushAssets(t)
-	r.printf(`
-From %[1]screate_sandbox%[1]s to the first command's output, with [the page's pool](../../docs/guides/root.md) and an image of Debian with
-a conda environment, which the node has. The cold sandbox runs that image itself, with %[1]ssandboxd%[1]s from an init container.
-A node's first use starts [a holder Pod](../../docs/guides/mount-a-volume.md), which stays for five minutes after the last.
-The compile is of a C library, and the tests are a Python project's. Milliseconds, the median of alternating turns
-(minimum to maximum). The store is in MinIO, at %[2]d ms per request.
-`, "`", bucketLatency.Milliseconds())
-	r.table("Runtime", "Task", "with a root", "in the image's own container", "times as fast")
-	for _, runtime := range rootRuntimes() {
-		w.startRootPool(t, runtime.name, runtime, w.Node)
-		var times rootTimes
-		out := w.python(t, runtime.name, "root_times.py")
-		if err := json.Unmarshal([]byte(out), &times); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		w.unmake(t, "SandboxWarmPool", runtime.name)
-		row := func(task string, ours, own []time.Duration, target string) {
-			r.row(runtime.name, task, spread(ours), spread(own), fmt.Sprintf("%.2f%s", float64(median(own))/float64(median(ours)), target))
-		}
-		row("first command, the node's first use", times.First, times.Cold, "")
-		row("**first command, further uses**", times.Further, times.Cold, " (target: 4)")
-		row("first command, a workspace's resume", times.Resumed, times.Cold, "")
-		row("a compile", times.CompileRoot, times.CompileOwn, "")
-		row("a test run", times.TestsRoot, times.TestsOwn, "")
-		r.compare("From create_sandbox to the first command, "+runtime.name,
-			medianBar("cold sandbox", times.Cold), medianBar("root, first use", times.First), medianBar("root, further uses", times.Further))
-	}
-	t.Logf("\n%s", r)
-	r.write(t, "root", "Any image from one warm pool, on a real node")
 }

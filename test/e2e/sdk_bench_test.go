@@ -1,3 +1,5 @@
+//go:build bench
+
 package e2e_test
 
 import (
@@ -11,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -63,16 +66,13 @@ type sdkCosts struct {
 
 // TestTheSDKsCallsAreMeasured is `make bench BENCH=SDK`. To add a call, measure it in testdata/sdk/call_costs.py, and give
 // it a field in sdkCosts and a row in the report.
-//
-//soak:only load
 func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	r := newReport("agent-sandbox's SDK", "make bench BENCH=SDK")
 	var costs sdkCosts
 	measureSDK(t, "call_costs.py", &costs)
 	costs.reportCalls(r)
 	costs.reportRatios(r)
-	t.Logf("\n%s", r)
-	r.write(t, "sdk", "Resuming a workspace that is saved in a bucket")
+	r.submit(t, "sdk", "Resuming a workspace that is saved in a bucket")
 }
 
 // wakeTimes is the output of testdata/sdk/wake_times.py.
@@ -82,8 +82,6 @@ type wakeTimes struct {
 }
 
 // TestWakesAreMeasured is `make bench BENCH=Wake`.
-//
-//soak:only load
 func TestWakesAreMeasured(t *testing.T) {
 	r := newReport("Waking a sandbox", "make bench BENCH=Wake")
 	var times wakeTimes
@@ -101,10 +99,9 @@ node, and which has no volume to attach and no files. Times are medians in milli
 	row("**wake on the same node**", times.SameNode, " (target: 3)")
 	row("wake on a node that has never had the workspace", times.OtherNode, "")
 	row("agent-sandbox's resume", times.Resume, "")
-	r.compare("From a command to a sleeping sandbox until its output", medianBar("agent-sandbox's resume", times.Resume.Took),
-		medianBar("wake on the same node", times.SameNode.Took), medianBar("wake on another node", times.OtherNode.Took))
-	t.Logf("\n%s", r)
-	r.write(t, "wake", "Waking a sandbox, on real nodes")
+	r.compare("From a command to a sleeping sandbox until its output", results.Median("agent-sandbox's resume", times.Resume.Took),
+		results.Median("wake on the same node", times.SameNode.Took), results.Median("wake on another node", times.OtherNode.Took))
+	r.submit(t, "wake", "Waking a sandbox, on real nodes")
 }
 
 // measureSDK runs a program of testdata/sdk on two nodes, and decodes its output into result.
@@ -186,7 +183,7 @@ pool of plain %[1]ssandboxd%[1]s. Its volume is a new local directory, so nothin
 	row("the SDK's own client, without mounts", c.Calls.Plain, "")
 	row("the SDK's own client, with `volume_claim_templates`", c.Calls.Volume, "")
 	r.compare("From create_sandbox to the first command's output",
-		medianBar("new Pod with an empty volume", c.Calls.Volume.Took),
-		medianBar("warm Pod with the workspace, on the same node", c.Calls.Resume.Took),
-		medianBar("warm Pod with the workspace, on a new node", c.Calls.ResumeElsewhere.Took))
+		results.Median("new Pod with an empty volume", c.Calls.Volume.Took),
+		results.Median("warm Pod with the workspace, on the same node", c.Calls.Resume.Took),
+		results.Median("warm Pod with the workspace, on a new node", c.Calls.ResumeElsewhere.Took))
 }

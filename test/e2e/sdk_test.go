@@ -122,7 +122,9 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	t.Run(gvisor, func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor, "test_features.py -k the_page")
 	})
-	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, "test_root.py") })
+	t.Run("a mount is the root", func(t *testing.T) {
+		w.testTinyRoots(t, map[string]string{"runc": "test_root.py", gvisor: "test_root.py -k a_rewind_ends"})
+	})
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }
 
@@ -156,7 +158,7 @@ func TestOneCallContinuesTheSandboxOfALostNode(t *testing.T) {
 
 // TestTheSDKsSandboxesWorkUnderGVisor repeats the tests whose results can depend on the runtime.
 //
-//soak:only gvisor
+//soak:only sandboxes
 func TestTheSDKsSandboxesWorkUnderGVisor(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor,

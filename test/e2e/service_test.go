@@ -19,7 +19,7 @@ const allowSIGKILL = `kubectl -n coding-agent patch deployment conversations -p 
 // TestTheExampleServiceKeepsEveryTurn builds and deploys examples/service with the commands of its page, on two nodes
 // with a bucket. It leaves a screenshot in bin/service.png.
 //
-//soak:only service
+//soak:only sandboxes
 func TestTheExampleServiceKeepsEveryTurn(t *testing.T) {
 	w := newSDKWorld(t)
 	second := w.addNode(t)

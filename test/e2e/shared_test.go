@@ -13,46 +13,73 @@ import (
 
 // TestAgent runs the cases that need only the node agent. The test writes the grants, as an operator does.
 //
-//soak:also node
+//soak:also mounts
 func TestAgent(t *testing.T) {
 	hostBefore, err := node.ReadHost(os.Getppid())
 	must(t, err)
-	w := newWorld(t, setup{node: withCommands})
-	w.offerGVisor(t)
-	run := func(name string, test func(*testing.T, *world)) {
-		t.Run(name, func(t *testing.T) {
-			w.resetClaim(t)
-			test(t, w)
-		})
-	}
+	w, run := newAgentWorld(t)
 	run("node", nodeBehavesAsTheAgentExpects)
 	run("lifecycle", mountsFollowThePodLifecycle)
 	run("gVisor", mountsInGVisorPods)
 	run("access", whoMayGrant)
 	run("early start", podsThatStartBeforeTheAgentLoseNoFile)
-
-	// Each of these installs the release again, with the values that it needs.
-	run("no Pod policy", badShapesFailInTheStatus)
-	run("Git", gitRepositoriesAreMounted)
-	run("disabled kind", disabledKindReportsHowToEnableIt)
-
-	run("CLI", byHand) // It enables the controller.
+	run("Git", gitRepositoriesAreMounted) // It installs the release again.
+	run("CLI", byHand)                    // It enables the controller.
 	t.Run("host", func(t *testing.T) { hostIsLeftAsItWas(t, w.Node, hostBefore) })
 }
 
+//soak:only mounts
+func TestRareCasesOfTheAgent(t *testing.T) {
+	_, run := newAgentWorld(t)
+	run("kubelet and containerd restart", componentsRestartUnderGrants)
+	run("kubelet's fsGroup walk does not enter a mount", fsGroupWalk)
+	run("mounts in gVisor are linked into the home directory", func(t *testing.T, w *world) { showsLinks(t, w, gvisor) })
+	run("mounts reach gVisor Pods that start under load", startsInGVisor)
+	run("mounts in gVisor work where the platform keeps the volume", hintsForGVisor)
+
+	// Each of these installs the release again, with the values that it needs.
+	run("no Pod policy", badShapesFailInTheStatus)
+	run("disabled kind", disabledKindReportsHowToEnableIt)
+}
+
+// newAgentWorld also returns a function that runs a case.
+func newAgentWorld(t *testing.T) (*world, func(name string, test func(*testing.T, *world))) {
+	w := newWorld(t, setup{node: withCommands})
+	w.offerGVisor(t)
+	return w, func(name string, test func(*testing.T, *world)) {
+		t.Run(name, func(t *testing.T) {
+			w.resetClaim(t)
+			test(t, w)
+		})
+	}
+}
+
 // TestAllComponents runs the cases that need the controller, the supervisor or the relay.
-//
-//soak:also node
 func TestAllComponents(t *testing.T) {
 	w := newUsernsWorld(t)
-	t.Run("buckets", func(t *testing.T) { bucketsSurviveComponentRestarts(t, w.world, w.s3) })
+	withBucket := w.bucketRunner(t)
+	withBucket("a bucket is mounted and unmounted in a running Pod", bucketComesAndGoes)
+	withBucket("Pods share the daemon of a read-only bucket", bucketShared)
+	withBucket("verify finds the supervisor", supervisorVerified)
 	t.Run("bridge", func(t *testing.T) { localDirectoryIsMountedInARunningPod(t, w) })
+
+	w.upgrade(t, "copyOnWrite.enabled=true")
+	t.Run("user namespaces", func(t *testing.T) { podsHaveUserNamespaces(t, w) })
+	t.Run("MountBindings", func(t *testing.T) { mountBindingsWork(t, w.cowWorld) })
+}
+
+//soak:only mounts
+func TestRareCasesOfAllComponents(t *testing.T) {
+	w := newUsernsWorld(t)
+	withBucket := w.bucketRunner(t)
+	withBucket("the agent, kubelet and containerd are replaced under a bucket", bucketStays)
+	withBucket("the supervisor is replaced under a bucket", supervisorReplaced)
+	withBucket("a fake supervisor is rejected", supervisorImitated)
 	t.Run("teams", func(t *testing.T) { followTeamsGuide(t, new(*w.laptop)) }) // The guide changes the laptop's user.
 
 	// The guide has to enable writable copies itself, but -run may have left it out.
 	w.upgrade(t, "copyOnWrite.enabled=true")
-	t.Run("user namespaces", func(t *testing.T) { podsHaveUserNamespaces(t, w) })
-	t.Run("MountBindings", func(t *testing.T) { mountBindingsWork(t, w.cowWorld) })
+	t.Run("mounts in user namespaces survive a new agent and a reboot", func(t *testing.T) { userNamespacesSurviveAReboot(t, w) })
 }
 
 // resetClaim deletes the home folders of earlier cases, and makes sure that the claim has the data set mnist.

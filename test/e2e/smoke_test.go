@@ -36,7 +36,7 @@ func nodeBehavesAsTheAgentExpects(t *testing.T, w *world) {
 	}
 }
 
-//soak:only node
+//soak:only mounts
 func TestNodeKeepsItsPodsThroughRestarts(t *testing.T) {
 	n := startNode(t, nil)
 	t.Run("components restart one by one", func(t *testing.T) { componentsRestart(t, n) })

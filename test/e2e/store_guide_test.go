@@ -24,7 +24,7 @@ const storePage = "docs/operations/store-in-a-bucket.md"
 // TestAnAdministratorSetsUpABucket runs its subtests in order, on two nodes that have no store at first. The kind git is
 // off, which gives the agent its lowest default memory limit.
 //
-//soak:only stores
+//soak:only workspaces
 func TestAnAdministratorSetsUpABucket(t *testing.T) {
 	c, bucket := startTwoNodes(t, nil), startBucketStore(t)
 	c.replaceVolume(t, bucket)

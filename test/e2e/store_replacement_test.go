@@ -60,7 +60,7 @@ type drill struct {
 // TestALostStoreIsReplaced follows the recovery page twice while sandboxes run: into a new bucket, and then into the
 // same one. Each subtest needs the ones before it.
 //
-//soak:only stores
+//soak:only workspaces
 func TestALostStoreIsReplaced(t *testing.T) {
 	d := startDrill(t)
 	defer d.logIfFailed(t)

@@ -32,28 +32,28 @@ type twoNodes struct {
 	lacksSharedVolume bool
 }
 
-// TestTwoNodes runs its subtests in order. The last ones lose the second node. The store is in a bucket, and the shared
-// volume holds only home folders.
+// TestTwoNodes runs its subtests in order. The store is in a bucket, and the shared volume holds only home folders.
 //
 //soak:also workspaces
 func TestTwoNodes(t *testing.T) {
-	c, bucket := startTwoNodes(t, nil), startBucketStore(t)
-	if !soak.Enabled() { // thousands of requests follow each other
-		bucket.front.SetLatency(time.Millisecond)
-	}
-	c.values = append(c.values, "kinds.image.enabled=true", "holders.linger=1s")
-	c.installWithBucket(t, bucket)
+	c, bucket := newTwoNodesWithBucketAndVolume(t)
+	bucket.front.SetLatency(soak.Size(time.Millisecond, bucketLatency)) // thousands of requests follow each other
 	run := c.runner(t)
 	run("the store proxy reaches no other process", proxyReachesNoOtherProcess)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
-	run("workspaces follow their image to another registry", imageMovesToAnotherRegistry)
 	run("workspaces and their forks equal their shadows", bucket.familiesEqualTheirShadows)
-	if !soak.Enabled() {
-		return
-	}
+}
+
+// TestRareCasesOfTwoNodes runs its subtests in order. The last ones lose the second node.
+//
+//soak:only workspaces
+func TestRareCasesOfTwoNodes(t *testing.T) {
+	c, _ := newTwoNodesWithBucketAndVolume(t)
+	run := c.runner(t)
+	run("workspaces follow their image to another registry", imageMovesToAnotherRegistry)
 	run("a Pod saves while all Pods of its node are evicted", everyPodIsEvicted)
 	run("a Pod saves during a drain", nodeIsDrained)
 	run("revocations outlast a partition of the leader's node", partitionDuringRevocation)
@@ -61,6 +61,13 @@ func TestTwoNodes(t *testing.T) {
 	lost := c.loseSecondNode(t)
 	run("an upgrade passes a node that is down", upgradeWithANodeDown)
 	run("a deleted Node leaves nothing", func(t *testing.T, c twoNodes) { nodeIsDeleted(t, c, lost) })
+}
+
+func newTwoNodesWithBucketAndVolume(t *testing.T) (twoNodes, *bucketStore) {
+	c, bucket := startTwoNodes(t, nil), startBucketStore(t)
+	c.values = append(c.values, "kinds.image.enabled=true", "holders.linger=1s")
+	c.installWithBucket(t, bucket)
+	return c, bucket
 }
 
 // runner returns a function that runs a subtest.

@@ -35,7 +35,7 @@ type upgradeWorld struct {
 // TestUpgradeUnderLoad checks the promises of docs/explanation/compatibility.md. It has every kind but nfs, for
 // which the nodes' kernel may have no client.
 //
-//soak:only upgrade
+//soak:only operations
 func TestUpgradeUnderLoad(t *testing.T) {
 	c := newUpgradeWorld(t)
 	defer c.logIfFailed(t)

@@ -18,7 +18,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // toolsLayers is the number of layers that each add a file to the directory layers of a usernsWorld's image.
@@ -45,16 +44,20 @@ func podsHaveUserNamespaces(t *testing.T, w *usernsWorld) {
 	run("a shared folder is mounted, also as an inline volume", bridgeInUserNamespaces)
 	run("the other kinds have the same owners in each range", kindsInUserNamespaces)
 	run("forks and snapshots pass between the ranges", forksAcrossUserNamespaces)
-	if soak.Enabled() {
-		run("mounts survive a new agent and a reboot", func(t *testing.T, w *usernsWorld) {
-			w.replaceAgent(t)
-			w.reboot(t, tenants{w.user, w.root})
-			w.awaitStatus(t, w.user, isMounted)
-			w.awaitStatus(t, w.root, isMounted)
-			w.wantOutput(t, w.user, "cd "+inPod+"; touch app/user ada/user; stat -c %u:%g app/user ada/root", "1000:100\n0:0\n")
-		})
-	}
 	run("a restarted container has its mounts until they are revoked", revocationInAUserNamespace)
+	w.removeAll(t, w.user, w.root, w.plain)
+}
+
+func userNamespacesSurviveAReboot(t *testing.T, w *usernsWorld) {
+	defer w.logIfFailed(t)
+	w.runPods(t)
+	kindsInUserNamespaces(t, w)
+	w.replaceAgent(t)
+	w.reboot(t, tenants{w.user, w.root})
+	w.awaitStatus(t, w.user, isMounted)
+	w.awaitStatus(t, w.root, isMounted)
+	w.wantOutput(t, w.user, "cd "+inPod+"; touch app/user ada/user; stat -c %u:%g app/user ada/root", "1000:100\n0:0\n")
+	revocationInAUserNamespace(t, w)
 	w.removeAll(t, w.user, w.root, w.plain)
 }
 

@@ -33,7 +33,7 @@ fs.watch("src/saved", () => console.log("node file saved"))
 console.log("node ready")
 ' >>/tmp/events 2>&1 &`
 
-//soak:only bridge
+//soak:only filesystems
 func TestFileWatchersInAPodSeeTheLaptopsChanges(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	must(t, w.Import(within(t, 5*time.Minute), os.Getenv("NODE_MOUNTS_WATCHERS")))

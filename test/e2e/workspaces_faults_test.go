@@ -20,29 +20,35 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
-// TestWorkspacesLoseNothing takes minutes. Its subtests end a Pod of each runtime on the second node, and continue its
-// workspace on the first. TestTwoNodes has an autoscaler's evictions.
+// TestWorkspacesInABucketLoseNothing ends a Pod of each runtime on the second node, and continues its workspace on the
+// first. The nodes have no shared volume. TestTwoNodes has an autoscaler's evictions.
+//
+//soak:also workspaces
+func TestWorkspacesInABucketLoseNothing(t *testing.T) {
+	c, bucket := newTwoNodesWithBucket(t, nil)
+	faults := slices.Concat(
+		[]faultStep{{"a final save waits for an outage to end", bucket.outageDuringFinalSave}},
+		commonFaults(),
+		soak.Size(nil, append([]faultStep{{"the store proxy is killed during a save", proxyKilledDuringSave}}, furtherFaults()...)))
+	c.runFaults(t, faults)
+	bucket.wantNoCredential(t, c.first.world, c.second.world)
+}
+
+// TestWorkspacesLoseNothing repeats that with the store on the shared volume.
 //
 //soak:only workspaces
 func TestWorkspacesLoseNothing(t *testing.T) {
 	c := newTwoNodes(t, pythonPackages(t))
-	c.runner(t)("the claim has hard links", func(t *testing.T, c twoNodes) {
+	run := c.runner(t)
+	run("the claim has hard links", func(t *testing.T, c twoNodes) {
 		wantMatch(t, fmt.Sprint(c.first.verify(t, 0, "--probe")), "hard links node-1 ok", "hard links node-2 ok")
 	})
-	workspacesLoseNothing(t, c)
-}
-
-// TestWorkspacesInABucketLoseNothing repeats that without a shared volume, after the faults that only a bucket has.
-//
-//soak:only stores
-func TestWorkspacesInABucketLoseNothing(t *testing.T) {
-	c, bucket := newTwoNodesWithBucket(t, pythonPackages(t))
-	workspacesLoseNothing(t, c,
-		faultStep{"a final save waits for an outage to end", bucket.outageDuringFinalSave},
-		faultStep{"the store proxy is killed during a save", proxyKilledDuringSave})
-	bucket.wantNoCredential(t, c.first.world, c.second.world)
+	run("claims move from gVisor to runc", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, gvisor, "") })
+	run("Pods export, but only their own user's", exportsInsideTheCluster)
+	c.runFaults(t, append(commonFaults(), furtherFaults()...))
 }
 
 // faultStep is a subtest whose workspaces continue in the heirs.
@@ -51,22 +57,31 @@ type faultStep struct {
 	run  func(*testing.T, twoNodes, tenants)
 }
 
-func workspacesLoseNothing(t *testing.T, c twoNodes, firstSteps ...faultStep) {
-	run := c.runner(t)
-	run("claims move from gVisor to runc", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, gvisor, "") })
-	run("Pods export, but only their own user's", exportsInsideTheCluster)
-	for _, step := range slices.Concat(firstSteps, []faultStep{
+// commonFaults interrupt each stage of a handover once.
+func commonFaults() []faultStep {
+	return []faultStep{
 		{"a deleted Pod takes a snapshot, and waits for its save", deletedPodWaits},
-		{"a Pod is deleted by force", podIsDeletedByForce},
-		{"kubelet evicts a Pod", kubeletEvicts},
-		{"a drain waits", drainWaits},
 		{"our components are killed during a save", killedDuringSave},
 		{"our components are killed during a restore", killedDuringRestore},
 		{"the node reboots before the save", rebootBeforeSave},
-		{"a partitioned node is superseded", partitionedNodeIsSuperseded},
 		{"a lost node returns", lostNodeReturns},
+	}
+}
+
+// furtherFaults are other causes of the same interruptions. The last one leaves the cluster without its namespace.
+func furtherFaults() []faultStep {
+	return []faultStep{
+		{"a Pod is deleted by force", podIsDeletedByForce},
+		{"kubelet evicts a Pod", kubeletEvicts},
+		{"a drain waits", drainWaits},
+		{"a partitioned node is superseded", partitionedNodeIsSuperseded},
 		{"a deleted namespace leaves only retained data", namespaceIsDeleted},
-	}) {
+	}
+}
+
+func (c twoNodes) runFaults(t *testing.T, faults []faultStep) {
+	run := c.runner(t)
+	for _, step := range faults {
 		// The heirs are new each time: gVisor's cache keeps revoked mounts, of which a Pod may have only a few.
 		run(step.name, func(t *testing.T, c twoNodes) { step.run(t, c, c.runHeirs(t)) })
 	}

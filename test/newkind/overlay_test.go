@@ -31,7 +31,7 @@ const (
 
 // The test compiles most of the module again, because nearly every package imports the kind table.
 //
-//soak:only guides
+//soak:only operations
 func TestAnAddedKindIsAConstantAndItsEntryInTheKindTable(t *testing.T) {
 	table, err := filepath.Abs("../../grant/kind.go")
 	must(t, err)

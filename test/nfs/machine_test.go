@@ -18,7 +18,7 @@ const (
 	debsEnv    = "NODE_MOUNTS_NFS"
 )
 
-//soak:only kernels
+//soak:only mounts
 func TestNFSExportsAreMountedSurviveOutagesAndAreRevoked(t *testing.T) {
 	t.Log(runServed(t, roleStory))
 }
@@ -28,7 +28,7 @@ func runServed(t testing.TB, role string) string {
 	return run(t, []string{roleServed, role}, server(t), "nfsd", "nfsv4", "loop", "overlay")
 }
 
-//soak:only kernels
+//soak:only mounts
 func TestKernelWithoutModulesRejectsOnlyTheGrantsThatNeedThem(t *testing.T) {
 	files := map[string]string{loopModule: module(t, "drivers/block/loop.ko")}
 	add(t, files, "/", mkfs)

@@ -44,7 +44,7 @@ func isSampled(points []string, point, next string) bool {
 	n := len(points)
 	// Before the first unmount, the journal calls a mount held that is still mounted.
 	sample := map[string][]string{"finished": {points[n/4], points[n*3/4]}, "withdrawn": {points[n/2], "before:umount2:1"}}
-	return slices.Contains(sample[next], point) || soak.Enabled()
+	return slices.Contains(soak.Size(sample[next], points), point)
 }
 
 // killedWhileChangingCopies makes each change once to count the agent's calls, and then again for each

@@ -183,11 +183,9 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 			if name == "promote" { // as for a rewind, but the fork's chunks and their record precede the last link
 				points = []string{"before:linkat:4", "before:linkat:5"}
 			}
-			if soak.Enabled() {
-				whole, _ := runWorkspaceStep(t, c, name, "")
-				points = cowPoints(whole.n.agent.calls())
-				whole.delete()
-			}
+			whole, _ := runWorkspaceStep(t, c, name, "")
+			points = soak.Size(points, cowPoints(whole.n.agent.calls()))
+			whole.delete()
 			var killed atomic.Int64
 			t.Cleanup(func() {
 				if t.Logf("killed %d agents at %d points", killed.Load(), len(points)); killed.Load() == 0 {

@@ -25,7 +25,7 @@ const atOnce = "6"
 
 // isTried reports whether an agent is killed at a point, of those of one kind: at the first of each three, and
 // in make soak at all.
-func isTried(nth int) bool { return nth%3 == 0 || soak.Enabled() }
+func isTried(nth int) bool { return nth%soak.Size(3, 1) == 0 }
 
 func TestMain(m *testing.M) {
 	if code, ours := confined.Main(os.Args); ours {
@@ -67,7 +67,7 @@ func flagGiven(name string) bool {
 
 // TestSystem is one test because all of it shares one API server.
 //
-//soak:also crashes
+//soak:also workspaces
 func TestSystem(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

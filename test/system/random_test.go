@@ -68,10 +68,7 @@ type model struct {
 // randomEdits checks that a copy's changes are lost only by a discard or the Pod's end, and never reach another
 // user, or one who may not mount the base. NODE_MOUNTS_SEED repeats the edits of a run, but not their timing.
 func randomEdits(t *testing.T, c *cluster) {
-	seed, steps := uint64(1), 18
-	if soak.Enabled() {
-		seed, steps = rand.Uint64(), 500
-	}
+	seed, steps := soak.Size(1, rand.Uint64()), soak.Size(18, 500)
 	if given, err := strconv.ParseUint(os.Getenv("NODE_MOUNTS_SEED"), 10, 64); err == nil {
 		seed = given
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -140,7 +141,7 @@ func (s *sharedNode) whileAdaWorks(t *testing.T, name string, step func()) {
 	result := make(chan error)
 	go func() {
 		err := s.ada.saveAndRead()
-		for err == nil && soak.Enabled() && running.Err() == nil {
+		for left := soak.Size(0, math.MaxInt); left > 0 && err == nil && running.Err() == nil; left-- {
 			err = s.ada.saveAndRead()
 		}
 		result <- err

@@ -36,7 +36,7 @@ import (
 
 // TestTheStatusOfAWorkspace runs the agent and both controllers. It has its own API server, for their CRDs and Nodes.
 //
-//soak:also saves
+//soak:also workspaces
 func TestTheStatusOfAWorkspace(t *testing.T) {
 	t.Parallel()
 	c, api := newWorkspaceCluster(t)

@@ -64,7 +64,7 @@ type fleet struct {
 
 // TestManyUsers runs its subtests in order.
 //
-//soak:also controller
+//soak:also mounts
 func TestManyUsers(t *testing.T) {
 	f := newFleet(t)
 	t.Run("the workspace controller's token takes no data", f.stolenToken)

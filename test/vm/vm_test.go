@@ -72,7 +72,7 @@ func kernels(t *testing.T) string {
 	return dir
 }
 
-//soak:only kernels
+//soak:only mounts
 func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
@@ -105,7 +105,7 @@ func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	}
 }
 
-//soak:only kernels
+//soak:only mounts
 func TestAMachineThatDoesNotBootIsAnErrorWithItsConsole(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -18,25 +18,9 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-// checkTime is how long a check runs: ten minutes in make soak, otherwise NODE_MOUNTS_CHECK_TIME or
-// ten seconds.
-func checkTime(t *testing.T) time.Duration {
-	if soak.Enabled() {
-		return 10 * time.Minute
-	}
-	if text := os.Getenv("NODE_MOUNTS_CHECK_TIME"); text != "" {
-		d, err := time.ParseDuration(text)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return d
-	}
-	return 10 * time.Second
-}
-
 func (c *chain) options(t *testing.T) fscheck.Options {
 	return fscheck.Options{
-		Dir: c.mount, Seed: rand.Uint64(), Duration: checkTime(t), InPlace: true, WriteBackend: c.edit,
+		Dir: c.mount, Seed: rand.Uint64(), Duration: soak.Size(10*time.Second, 10*time.Minute), InPlace: true, WriteBackend: c.edit,
 		ReadBackend: func(name string) ([]byte, error) { return os.ReadFile(filepath.Join(c.laptop, name)) },
 		IsTemporary: func(name string) bool { return strings.HasSuffix(name, saving) },
 	}
@@ -86,7 +70,7 @@ func (c *chain) edit(name string, content []byte, inPlace bool) error {
 
 // Random operations of several processes on one side, and edits on the other, are compared with a model.
 //
-//soak:also bridge
+//soak:also filesystems
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	t.Run("a link that works", func(t *testing.T) {
 		t.Parallel()
@@ -112,7 +96,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 
 // The checker does not know of the stalls, so no operation may fail.
 //
-//soak:also bridge
+//soak:also filesystems
 func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
 	for name, watch := range map[string]option{"with a watcher": manyCachedFiles, "without": polling} {
 		t.Run(name, func(t *testing.T) {
@@ -121,9 +105,6 @@ func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
 			c.far.Throttle(100_000_000 / 8)
 			o := c.options(t)
 			o.Workers, o.Processes, o.LargeFiles, o.WriteBackend = 32, 32, true, nil
-			if !soak.Enabled() {
-				o.Duration = 10 * time.Second
-			}
 			ctx, stop := context.WithTimeout(t.Context(), o.Duration)
 			var stalls sync.WaitGroup
 			stalls.Go(func() {
@@ -154,7 +135,7 @@ func (c *chain) interrupt(r *rand.Rand) (end func()) {
 
 // The workers stop early in the outage, so they learn only after the reconnect which writes were lost.
 //
-//soak:also bridge
+//soak:also filesystems
 func TestWritesThatAreQueuedThroughAnOutageAreStoredOrReportedLost(t *testing.T) {
 	t.Parallel()
 	c := start(t, 2*time.Millisecond, stallTimeout(time.Second))

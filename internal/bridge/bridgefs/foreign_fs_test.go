@@ -62,7 +62,7 @@ func TestFilesCanBeCreatedOnAFilesystemOwnedByAnotherUser(t *testing.T) {
 // iCloud and OneDrive keep placeholders on a laptop, and download a file when it is read. In make soak,
 // that takes longer than the timeout for a disk.
 //
-//soak:also bridge
+//soak:also filesystems
 func TestAFileThatIsSlowToDownloadFromCloudStorageIsRead(t *testing.T) {
 	t.Parallel()
 	fetching := soak.Size(100*time.Millisecond, 40*time.Second)

@@ -204,7 +204,7 @@ func TestTheMountRecoversSoonAfterTheLaptopChangesAddress(t *testing.T) {
 // The kernel has requested megabytes when the first of them arrive. In make soak, they take longer than
 // the timeout for a disk.
 //
-//soak:also bridge
+//soak:also filesystems
 func TestALargeFileIsReadOverASlowLine(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)

@@ -139,7 +139,7 @@ func TestAReplayDoesNotLockItsDirectoryThroughAnOutage(t *testing.T) {
 	w.Await("create added")
 }
 
-//soak:also bridge
+//soak:also filesystems
 func TestALargeCheckoutIsReplayedWithoutARequestForEachFile(t *testing.T) {
 	files := soak.Size(500, 10_000)
 	c, w := startWatched(t, manyCachedFiles, fmt.Sprintf("seq %d | xargs touch", files), ".")

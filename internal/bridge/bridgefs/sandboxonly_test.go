@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/posixtest"
 	"golang.org/x/sys/unix"
@@ -19,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/fscheck"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // startSandboxOnly shares a folder that a script has prepared, and returns the parent of the backing
@@ -161,12 +163,12 @@ func TestSandboxOnlyDirectoriesPassThePOSIXTests(t *testing.T) {
 	}
 }
 
-//soak:also bridge
+//soak:also filesystems
 func TestSandboxOnlyDirectoriesPassTheChecker(t *testing.T) {
 	c, _ := startSandboxOnly(t, 1<<30, "")
 	dir := filepath.Join(c.mount, "node_modules")
 	must(t, os.Mkdir(dir, 0o755))
-	fscheck.Check(t, fscheck.Options{Dir: dir, Seed: rand.Uint64(), Duration: checkTime(t) / 5})
+	fscheck.Check(t, fscheck.Options{Dir: dir, Seed: rand.Uint64(), Duration: soak.Size(2*time.Second, 2*time.Minute)})
 }
 
 // The mount itself is writable here, so the kernel does not refuse.

@@ -20,7 +20,7 @@ import (
 // A hostile sandbox tries to reach files outside the shared folder, and excluded ones inside it, while
 // links and directories change constantly.
 //
-//soak:also bridge
+//soak:also filesystems
 func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 	tries := soak.Size(20_000, 1_000_000)
 	outside := t.TempDir()

@@ -27,7 +27,7 @@ import (
 // There is no admission policy here, so Mallory can do more than in a real cluster. She writes at least one hostile value
 // into each number, time and quantity, and a random sample of the other changes. In `make soak` she writes all of them.
 //
-//soak:also hostile
+//soak:also mounts
 func TestNoObjectStopsTheControllers(t *testing.T) {
 	t.Parallel()
 	_, c := startAPI(t)
@@ -152,10 +152,10 @@ func schemaOf(crd unstructured.Unstructured) map[string]any {
 func (c cluster) mutations() (all []mutation) {
 	text, err := os.ReadFile("testdata/objects/seeds.yaml")
 	c.must(err)
-	const sampleOneIn = 12
+	sampleOneIn := soak.Size(12, 1)
 	seed := rand.Uint64()
 	c.Logf("the random seed is %d", seed)
-	random, takeAll := rand.New(rand.NewPCG(seed, 0)), soak.Enabled()
+	random := rand.New(rand.NewPCG(seed, 0))
 	for _, crd := range c.ownCRDs() {
 		kind, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "kind")
 		covered := map[string]bool{"": true, ".apiVersion": true, ".kind": true, ".metadata": true}
@@ -177,7 +177,7 @@ func (c cluster) mutations() (all []mutation) {
 					certain = random.IntN(len(values))
 				}
 				for i, value := range values {
-					if takeAll || i == certain || random.IntN(sampleOneIn) == 0 {
+					if i == certain || random.IntN(sampleOneIn) == 0 {
 						all = append(all, mutation{object, f.path, value})
 					}
 				}

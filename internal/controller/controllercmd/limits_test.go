@@ -165,7 +165,7 @@ func holdersOfAPod(h holding) {
 
 // The objects are as large as admission lets an author's be, and were created while no controller ran.
 //
-//soak:only controller
+//soak:only mounts
 func TestManyPodsAreServedDuringAFloodOfObjects(t *testing.T) {
 	objects := soak.Size[int64](500, 3000)
 	s, c := startAPI(t)

@@ -169,12 +169,9 @@ func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.MountBind
 	return last, policy
 }
 
-//soak:also controller
+//soak:also mounts
 func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
-	pods, objects, policies := 200, 20, 4
-	if soak.Enabled() {
-		pods, objects, policies = 10_000, 1_000, 100
-	}
+	pods, objects, policies := soak.Size(200, 10_000), soak.Size(20, 1_000), soak.Size(4, 100)
 	s, c := startAPI(t)
 	last, policy := c.populate(pods, objects, policies)
 	began, is := time.Now(), startController(t, s, rights...)

@@ -31,7 +31,7 @@ type unreliable struct {
 	controller *process
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestLateRequests(t *testing.T) {
 	api := startAPI(t)
 	for name, test := range map[string]func(*unreliable){

@@ -57,15 +57,12 @@ func (w workTree) backdate(start time.Time, last *time.Time) (files []string) {
 	return files
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestRandomOperationsHaveTheSameResultInACopyAndInAClone(t *testing.T) {
 	t.Parallel()
-	seeds, steps := []uint64{1}, 90
-	if soak.Enabled() {
-		steps = 300
-		for range 10 {
-			seeds = append(seeds, rand.Uint64())
-		}
+	seeds, steps := []uint64{1}, soak.Size(90, 300)
+	for range soak.Size(0, 10) {
+		seeds = append(seeds, rand.Uint64())
 	}
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { compareWithClone(t, rand.New(rand.NewPCG(seed, 0)), steps) })
@@ -120,7 +117,7 @@ func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
 	copied.expect(final, cloned.run(final))
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestRandomRewindsGiveAWorkspaceTheFilesOfThatTurn(t *testing.T) {
 	t.Parallel()
 	seeds := []uint64{1}

@@ -10,7 +10,7 @@ import (
 
 // The requests of the save that is cut off have any fault, and arrive while later agents work. All others are duplicated.
 //
-//soak:also saves
+//soak:also workspaces
 func TestAPowerCutWithLateRequestsLosesNoSyncedWrite(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)

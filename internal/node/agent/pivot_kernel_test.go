@@ -381,7 +381,7 @@ func TestTheHelperJoinsOnlyThePodsUserNamespaceAndLacksRightsOnTheNode(t *testin
 // The test renames from another mount namespace, as a sidecar could. There, not even a mount point is busy.
 // It keeps a core busy, so it does not run in parallel.
 //
-//soak:also roots
+//soak:also sandboxes
 func TestATenantWhoRacesTheHelperReachesNothingAndMakesNothingWritable(t *testing.T) {
 	p := newRootPod(t)
 	must(t, os.Mkdir(inRoot(p.Pod, ""), 0o755)) // the helper covers it

@@ -139,7 +139,7 @@ func cutWhileWriting(t *testing.T, p *agenttest.Pod, targets []string, count int
 	return synced
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAPowerCutLosesNoSyncedWriteAndNoLowerLayer(t *testing.T) {
 	t.Parallel()
 	var down atomic.Bool

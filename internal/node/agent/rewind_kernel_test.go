@@ -311,7 +311,7 @@ func TestARewindRestoresWhatItCannotChangeInPlaceWithoutRoomForASecondImage(t *t
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAPowerCutDuringARewindLosesNeitherState(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)

@@ -27,7 +27,7 @@ func diskOfDirectories(t *testing.T, root string) (bytes int64) {
 	return bytes
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestASnapshotReportsAllThatItsCopiesTakeOnTheNode(t *testing.T) {
 	t.Parallel()
 	rounds, directories := soak.Size(3, 7), soak.Size(1000, 8000)

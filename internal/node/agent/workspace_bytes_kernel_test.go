@@ -136,7 +136,7 @@ func lowerBudget(n *agenttest.Node, m grant.Mount) (bound int64) {
 	return grant.StoreFactor*m.Size + budget
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSizeAndTheBudget(t *testing.T) {
 	t.Parallel()
 	for name, create := range waysToInflateASave() {

@@ -335,7 +335,7 @@ func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 	second.copyIn(b).expect("ls; cat deps notes", "README.md\ndeps\nnotes\ninstalledwork\n")
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 	t.Parallel()
 	cutPowerDuringSaves(t, agenttest.NewNode(t), func() (end func()) { return func() {} })
@@ -386,7 +386,7 @@ func cutPowerDuringSaves(t *testing.T, n *agenttest.Node, disturb func() (end fu
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAPowerCutDuringAPruneLosesNoCheckpoint(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)

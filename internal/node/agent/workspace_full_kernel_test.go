@@ -63,7 +63,7 @@ func mustResumeElsewhere(p, next *agenttest.Pod, m grant.Mount) {
 	mustHaveTree(next, m.Target, want)
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 	t.Parallel()
 	for name, create := range waysToFillAWorkspace() {

@@ -67,7 +67,7 @@ func copyFrom(t *testing.T, source storage.Storage, d backup.Directory) func(sto
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestACopyToABucketSurvivesEachFaultOfEachRequest(t *testing.T) {
 	source, earlier := &storagetest.Memory{}, &storagetest.Memory{}
 	w := newWorkspace(t, source)
@@ -98,7 +98,7 @@ func TestACopyToABucketSurvivesEachFaultOfEachRequest(t *testing.T) {
 	})
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestNoLateRequestUndoesARepairOrARestore(t *testing.T) {
 	live, copied := &storagetest.Memory{}, &storagetest.Memory{}
 	w := newWorkspace(t, live)

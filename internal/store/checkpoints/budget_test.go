@@ -56,7 +56,7 @@ func (w *workspace) wantKept(all ...records.Checkpoint) {
 // scaledMiB stands for a mebibyte in the stories of a workspace of 64Mi. All limits on bytes are shares of the size.
 func scaledMiB() int { return soak.Size(64<<10, 1<<20) }
 
-//soak:also saves
+//soak:also workspaces
 func TestTheCheckpointBeforeADeletionSurvivesThreeRegenerations(t *testing.T) {
 	t.Parallel()
 	w := newWorkspace(t).withLimits(int64(64*scaledMiB()), 0)
@@ -70,7 +70,7 @@ func TestTheCheckpointBeforeADeletionSurvivesThreeRegenerations(t *testing.T) {
 	w.wantIntact()
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAnAgentThatRebuildsAServerEachTurnKeepsItsLastFiftySaves(t *testing.T) {
 	t.Parallel()
 	w := newWorkspace(t).withLimits(int64(64*scaledMiB()), 0)

@@ -323,7 +323,7 @@ func (m *model) step() {
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestRandomSavesRewindsAndDropsWithFaultsKeepTheBoundAndEveryCheckpoint(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -312,7 +312,7 @@ func wantExplained(t *testing.T, text string) {
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestPatchesGiveTheTreeOfGitAddAfterRandomWork(t *testing.T) {
 	for seed := range soak.Size(uint64(10), 300) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

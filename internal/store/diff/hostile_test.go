@@ -36,7 +36,7 @@ func TestAnIndexThatExpandsIsRefusedEarly(t *testing.T) {
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestDamageInGitsFilesHidesNoNewFile(t *testing.T) {
 	p := newProject(t, ordinaryRepository)
 	shell(t, p.dir+"/work", `git update-index --skip-worktree settings; git config 'remote.a "b\.url' 'c\d"'; git write-tree; cp .git/index ../v3
@@ -77,7 +77,7 @@ func (s countingSource) Get(ctx context.Context, d pack.Digest, buf []byte) ([]b
 	return data, err
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestThePatchOfOneLineReadsLittleBesideManyPackages(t *testing.T) {
 	p := newProject(t, "put .gitignore node_modules; mkdir src; for i in $(seq 500); do seq $i 2000 >src/$i; done")
 	packages := files{}

@@ -105,7 +105,7 @@ func TestHolesAndPreallocatedRangesTakeNoSpace(t *testing.T) {
 
 // In a soak run, the file has as many names as ext4 allows, and the directory is listed in several parts.
 //
-//soak:also saves
+//soak:also workspaces
 func TestAFileWithManyNamesIsRestored(t *testing.T) {
 	names := soak.Size(100, 65000)
 	v := newOverlay(t)

@@ -173,7 +173,7 @@ func TestOnlyACommittedSaveReplacesTheIndex(t *testing.T) {
 	v.wantResumable()
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestWithADamagedIndexASaveReadsEverythingAndStoresNothingTwice(t *testing.T) {
 	v := newOverlay(t)
 	create(t, v.path, "a")

@@ -67,7 +67,7 @@ func wantChanges(t *testing.T, before, after tree, changes []view.Change) {
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestRandomChangesSurviveSavesResumesForksAndSnapshots(t *testing.T) {
 	seeds := soak.Size(uint64(2), 300)
 	for seed := range seeds {

@@ -75,7 +75,7 @@ func TestAnUpdateFailsIfADeviceWouldStay(t *testing.T) {
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAnUpdateGivesEachEarlierStateOfRandomChanges(t *testing.T) {
 	for seed := range soak.Size(uint64(3), 100) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

@@ -62,7 +62,7 @@ func run(t *testing.T, dir string, input []byte, args ...string) {
 	}
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestRandomCheckpointsAreReadComparedAndPatchedLikeTheirShadows(t *testing.T) {
 	// The seeds 1, 2 and 8 move directories of an image in ways that are hard to follow.
 	seeds := []uint64{1, 2, 8}

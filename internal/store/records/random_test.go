@@ -236,7 +236,7 @@ func (c *client) control(string) {
 	})
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestRandomWritersWithCrashesAndOutdatedListingsNeverLoseASave(t *testing.T) {
 	t.Parallel()
 	for seed := range soak.Size(uint64(20), 1000) {

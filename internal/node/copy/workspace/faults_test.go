@@ -275,7 +275,7 @@ func mishaps() map[string]mishap {
 
 // Each step is one change of the node's disk, or one call on the store.
 //
-//soak:also saves
+//soak:also workspaces
 func TestAFaultAtAnyStepLosesNoWriteAndLeavesNoLock(t *testing.T) {
 	stride := int64(1)
 	if testing.Short() { // `make race-workspace` follows a run of every step without the race detector.

@@ -1,6 +1,8 @@
 package workspace_test
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 
@@ -21,9 +23,8 @@ func misdeliveries() map[string]misdelivery {
 	for _, fate := range soak.Size([]storagetest.Fate{storagetest.Delayed}, storagetest.Faults()) {
 		all["a request: "+string(fate)] = misdelivery{fate: fate}
 	}
-	for name, m := range mishaps() {
-		isSelected := soak.Enabled() || name == "the agent dies, and the Pod goes on"
-		if m.recover != nil && isSelected {
+	for _, name := range soak.Size([]string{"the agent dies, and the Pod goes on"}, slices.Collect(maps.Keys(mishaps()))) {
+		if m := mishaps()[name]; m.recover != nil {
 			all[name] = misdelivery{fate: storagetest.Delayed, recover: m.recover}
 		}
 	}
@@ -32,7 +33,7 @@ func misdeliveries() map[string]misdelivery {
 
 // A late request arrives after the last release. In soak, it also arrives after one call in a few.
 //
-//soak:also saves
+//soak:also workspaces
 func TestALateRequestAtAnyChangeLosesNoWriteAndLeavesNoLock(t *testing.T) {
 	for plotName, newPlot := range plots() {
 		for name, m := range misdeliveries() {

@@ -46,7 +46,7 @@ type wholeLife struct {
 	reconnect func()
 }
 
-//soak:also saves
+//soak:also workspaces
 func TestAWholeLifeWithDroppedDelayedDuplicatedAndReorderedRequests(t *testing.T) {
 	for seed := range soak.Size(uint64(2), 100) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
