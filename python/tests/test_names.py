@@ -3,7 +3,9 @@
 import io
 import json
 import secrets
+import textwrap
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 from agent import save_files
@@ -103,3 +105,27 @@ def test_a_call_without_a_user_takes_no_users_name_for_an_objects(mounts: Client
             delete(name)
         delete(adas(name))
     assert name not in [w.name for w in mounts.workspaces(user="ada")]
+
+
+def test_the_changelogs_step_continues_a_workspace_with_a_plain_name(served: Cluster, mounts: Client, pod: str) -> None:
+    blocks = (REPOSITORY / "CHANGELOG.md").read_text().split("```")
+    step: dict[str, Any] = {}
+    exec(textwrap.dedent(next(b for b in blocks if "def stored_name" in b).removeprefix("python")), step)
+    name = "ws-" + secrets.token_hex(4)
+    old = ObjectName(name)
+    with mounts.mount(pod, Workspace("work", old, size="16Mi"), user="ada"):
+        save_files(served, old, diary="first")
+        save_files(served, old, diary="second")
+        snapshot = mounts.snapshot_workspace(old, name=old, user="ada")
+    history = mounts.checkpoints(old, user="ada")
+    with mounts.mount(pod, Workspace("work", name, size="16Mi"), user="ada"):  # without the step
+        save_files(served, name, diary="hides the old one")
+
+    stored = step["stored_name"](mounts, name, "ada")
+    with mounts.mount(pod, Workspace("work", stored, size="16Mi"), user="ada"):
+        assert served.call("GET", served.path("workspaces", name))["status"]["podName"] == pod
+        assert mounts.read("diary", workspace=stored, user="ada") == b"second"
+        assert mounts.checkpoints(stored, user="ada") == history
+    assert mounts.read("diary", snapshot=ObjectName(snapshot.name), user="ada") == b"second"
+    for other, user in [("another", "ada"), (name, "eve")]:
+        assert not isinstance(step["stored_name"](mounts, other, user), ObjectName)
