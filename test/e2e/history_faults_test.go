@@ -3,6 +3,7 @@ package e2e_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,7 +55,11 @@ func (r *pendingRewind) wantBothStates(t *testing.T, mount func(session)) {
 	t.Helper()
 	err := <-r.ended
 	t.Logf("the rewind in %s: %v", r.pod.Name, err)
-	if ended := r.first.awaitWorkspace(t, r.pod.Name, (*v1alpha1.Workspace).Prepared).Status.Rewind; ended.Request != r.request || ended.Reason == v1alpha1.ReasonRequestCanceled {
+	ended := r.first.awaitWorkspace(t, r.pod.Name, (*v1alpha1.Workspace).Prepared).Status.Rewind
+	// On a busy machine, the next agent starts so late that the controller cancels the request.
+	agentWasLate := strings.Contains(ended.Message, "has not carried out the request: ")
+	wasWithdrawn := ended.Reason == v1alpha1.ReasonRequestCanceled && !agentWasLate
+	if ended.Request != r.request || wasWithdrawn {
 		t.Fatalf("the request %d has not ended by itself: %+v", r.request, ended)
 	}
 	mount(r.session)

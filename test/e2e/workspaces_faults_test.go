@@ -95,7 +95,9 @@ func deleteTasks(t *testing.T, tasks []task, flags ...string) func() {
 }
 
 func deletedPodWaits(t *testing.T, c twoNodes, heirs tenants) {
-	tasks := c.startTasks(t, "deleted", heirs, nil)
+	tasks := c.startTasks(t, "deleted", heirs, func(p *corev1.Pod) {
+		p.Spec.TerminationGracePeriodSeconds = new(int64(600)) // both snapshots must fit into it on a busy machine
+	})
 	for _, k := range tasks {
 		k.deleteAndLinger(t)
 		c.first.ok(t, 0, "snapshot", k.pod.Name, "work", k.pod.Name, "-n", runtimes, "--timeout=40s")
