@@ -37,7 +37,7 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/node-mounts/runtimes-*
-          key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes') }}
+          key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes', 'tools/assets.txt') }}
       # It is saved only when a dependency or the compiler's flags change: our own packages compile quickly.
       - uses: actions/cache@v4
         with:

@@ -48,7 +48,7 @@ jobs:
       - uses: actions/cache/restore@v4
         with:
           path: ~/.cache/node-mounts/runtimes-*
-          key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes') }}
+          key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes', 'tools/assets.txt') }}
       - run: |
           git config --global --add safe.directory "$PWD"
           .ci/run packages

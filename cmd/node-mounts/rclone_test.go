@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/storetest"
 )
 
@@ -37,6 +38,7 @@ func rcloneScripts(t *testing.T) (toBucket, toVolume string) {
 func TestRcloneMovesAStoreToABucketAndBack(t *testing.T) {
 	const root = "shared/.node-mounts/store"
 	server := storetest.StartMinIO(t)
+	t.Setenv("PATH", assets.Path(t, "rclone", "bin")+":"+os.Getenv("PATH"))
 	u := newUser(t, server.Env()...).with(
 		"STORE_URL="+server.URL("store"), "RCLONE_CONFIG_CLOUD_TYPE=s3", "RCLONE_CONFIG_CLOUD_PROVIDER=Minio", "RCLONE_CONFIG_CLOUD_ENV_AUTH=true",
 		"RCLONE_CONFIG_CLOUD_ENDPOINT="+server.Endpoint, "ROOT="+root,

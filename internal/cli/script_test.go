@@ -33,6 +33,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -54,6 +55,7 @@ func program() {
 }
 
 func TestScripts(t *testing.T) {
+	kubectlDir := assets.Path(t, "kubernetes")
 	s := apiserver.StartWithTunnel(t)
 	startController(t, s.Admin)
 	group := []string{v1alpha1.GroupVersion.Group}
@@ -100,7 +102,7 @@ func TestScripts(t *testing.T) {
 			env.Setenv("NAMESPACE", ns)
 			env.Setenv("EXPORTED_STORE", w.exportsRoot)
 			env.Setenv("KUBECONFIG", filepath.Join(env.WorkDir, "kubeconfig"))
-			env.Setenv("PATH", env.Getenv("PATH")+":"+os.Getenv("KUBEBUILDER_ASSETS"))
+			env.Setenv("PATH", env.Getenv("PATH")+":"+kubectlDir)
 			_, err := w.api.CoreV1().Namespaces().Create(context.Background(),
 				&corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: ns}}, metav1.CreateOptions{})
 			_, bound := w.api.RbacV1().RoleBindings(ns).Create(context.Background(), &rbacv1.RoleBinding{

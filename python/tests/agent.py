@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Self
 
-from cluster import GATEWAY, Cluster, Json, adas, required, until
+from cluster import GATEWAY, Cluster, Json, adas, built, until
 from kubernetes.utils import parse_quantity
 
 NODE = "node-a"
@@ -46,7 +46,7 @@ def store_files(directory: Path, files: dict[str, str | bytes]) -> None:
     with tempfile.TemporaryDirectory() as content:
         for name, data in files.items():
             Path(content, name).write_bytes(data.encode() if isinstance(data, str) else data)
-        subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "store", content, directory], check=True)
+        subprocess.run([built("clients"), "store", content, directory], check=True)
 
 
 def workspace_directory(cluster: Cluster, name: str) -> Path:

@@ -1,11 +1,12 @@
 import json
 import os
+import subprocess
 import time
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
-import pytest
 import urllib3
 
 from node_mounts import ObjectName, object_name
@@ -16,10 +17,18 @@ REPOSITORY = Path(__file__).parents[2]
 GUIDE = (REPOSITORY / "docs/guides/python.md").read_text()
 NAMESPACE = "datalayer-runtimes"  # the only one that the controllers serve
 GATEWAY = "runtime-pools.datalayer.io/node-mount-gateway"
+ENVIRONMENT = dict(os.environ)  # before any test changes it
 
 
-def required(variable: str) -> str:
-    return os.environ.get(variable) or pytest.fail(f"{variable} is not set: use `make check-python`")
+@cache
+def asset(name: str) -> Path:
+    """Returns the directory of an asset of tools/assets.txt, which is installed or built first if necessary."""
+    return Path(subprocess.check_output([REPOSITORY / "tools/asset", name], env=ENVIRONMENT, text=True).strip())
+
+
+def built(command: str) -> str:
+    """Returns the path of one of this checkout's Go programs."""
+    return str(asset("commands") / "bin" / command)
 
 
 def adas(name: str) -> ObjectName:

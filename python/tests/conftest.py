@@ -16,7 +16,7 @@ import pytest
 import urllib3
 import yaml
 from agent import NODE, Agent
-from cluster import GUIDE, NAMESPACE, REPOSITORY, Cluster, Json, required, until
+from cluster import GUIDE, NAMESPACE, REPOSITORY, Cluster, Json, asset, built, until
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes import config
@@ -57,7 +57,7 @@ def write_credentials(directory: Path, port: int) -> None:
 
 @pytest.fixture(scope="session")
 def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    assets = required("KUBEBUILDER_ASSETS")
+    assets = asset("kubernetes")
     directory = tmp_path_factory.mktemp("cluster")
     etcd, peers, port = free_ports(3)
     write_credentials(directory, port)
@@ -162,7 +162,7 @@ def controllers(kubeconfig: str, tmp_path_factory: pytest.TempPathFactory) -> It
     with ExitStack() as stack:
         log = stack.enter_context((directory / "log").open("w"))
         for flags in ("--workspaces", f"workspaces --root={cluster.store} {exports}"):
-            command = [required("NODE_MOUNTS_CONTROLLER"), *flags.split(), "--metrics-listen=0", "--health-listen=0"]
+            command = [built("node-mounts-controller"), *flags.split(), "--metrics-listen=0", "--health-listen=0"]
             process = subprocess.Popen(command, cwd=directory, env={"KUBECONFIG": kubeconfig}, stdout=log, stderr=log)
             stack.enter_context(process)
             stack.callback(process.kill)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import yaml
 from agent import UNKNOWN_COMMIT, Agent, read_head, save_files, workspace_directory
-from cluster import NAMESPACE, Cluster, Json, required, until
+from cluster import NAMESPACE, Cluster, Json, built, until
 from kubernetes import config
 from repository import URL, Repository
 from test_client import add_claim
@@ -153,9 +153,9 @@ ACTIONS = {
 Runner = Callable[[World, Json], str | None]
 
 
-def run_program(variable: str, w: World, step: Json, *args: str) -> str | None:
+def run_program(program: str, w: World, step: Json, *args: str) -> str | None:
     env = os.environ | {"KUBECONFIG": w.kubeconfig(step)}
-    result = subprocess.run([required(variable), *args], env=env, capture_output=True, text=True, timeout=180)
+    result = subprocess.run([built(program), *args], env=env, capture_output=True, text=True, timeout=180)
     print(args, result.stdout, result.stderr)
     if result.returncode == 0:
         return None
@@ -189,16 +189,16 @@ def history_arguments(w: World, step: Json, action: str, note: str) -> list[str]
 
 def cli(w: World, step: Json) -> str | None:
     def run(command: str, *args: str) -> str | None:
-        return run_program("NODE_MOUNTS_CLI", w, step, command, w.agent(step).pod, *args, "--wait", "--timeout=2m")
+        return run_program("node-mounts", w, step, command, w.agent(step).pod, *args, "--wait", "--timeout=2m")
 
     if action := history_action(step):
         policy = [f"--policy={POLICY}"] if action[0] == "snapshot" else []
-        return run_program("NODE_MOUNTS_CLI", w, step, *history_arguments(w, step, *action), *policy)
+        return run_program("node-mounts", w, step, *history_arguments(w, step, *action), *policy)
     if "delete" in step:
         retain = ["--retain"] if step["delete"] == "retain" else []
-        return run_program("NODE_MOUNTS_CLI", w, step, "delete", "workspace", w.name_in(step), *retain)
+        return run_program("node-mounts", w, step, "delete", "workspace", w.name_in(step), *retain)
     if "purge" in step:
-        return run_program("NODE_MOUNTS_CLI", w, step, "retained", "purge", w.name)
+        return run_program("node-mounts", w, step, "retained", "purge", w.name)
     if "unmount" in step:
         return run("revoke", step["unmount"])
     for target in step.get("with", []):
@@ -228,14 +228,14 @@ def go(w: World, step: Json) -> str | None:
             "force": note == "force",
             "access": access,
         }
-        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "change", w.name, json.dumps(call))
+        return run_program("clients", w, step, "change", w.name, json.dumps(call))
     if "delete" in step:
-        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "delete", w.name_in(step), step["delete"])
+        return run_program("clients", w, step, "delete", w.name_in(step), step["delete"])
     if "purge" in step:
-        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "purge", w.name)
+        return run_program("clients", w, step, "purge", w.name)
     pod = w.agent(step).pod
     if "unmount" in step:
-        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "unmount", pod, step["unmount"])
+        return run_program("clients", w, step, "unmount", pod, step["unmount"])
     given = step["mount"]
     template: Json = {"size": given.get("size"), "history": {key: given[key] for key in KEEP if key in given}}
     template["temporary"] = given.get("temporary")
@@ -248,7 +248,7 @@ def go(w: World, step: Json) -> str | None:
     mounts: list[Json] = [{"target": "work", "workspace": {"name": w.name_in(step), "template": template}}]
     mounts += [{"target": target, "home": {"path": HOME}} for target in step.get("with", [])]
     spec = access | {"mounts": mounts}
-    return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "mount", pod, json.dumps(spec))
+    return run_program("clients", w, step, "mount", pod, json.dumps(spec))
 
 
 def change_history(client: Client, w: World, pod: str, action: str, note: str) -> None:

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 from agent import Agent, commit, read_head, save_files, workspace_directory
-from cluster import NAMESPACE, Cluster, adas, required, until
+from cluster import NAMESPACE, Cluster, adas, built, until
 from test_client import add_claim
 from test_users import CLAIMS_PATH, add_sandbox, claims
 
@@ -40,7 +40,7 @@ def finds_nothing(delete: Callable[[], object]) -> None:
 
 
 def cli(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [required("NODE_MOUNTS_CLI"), *arguments, "--policy=assistants", "--kubeconfig", cluster.kubeconfig]
+    command = [built("node-mounts"), *arguments, "--policy=assistants", "--kubeconfig", cluster.kubeconfig]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 

@@ -16,7 +16,7 @@ from typing import Any, get_args
 
 import pytest
 from agent import Agent, read_head, workspace_directory
-from cluster import GUIDE, NAMESPACE, Cluster, adas, required, until
+from cluster import GUIDE, NAMESPACE, Cluster, adas, built, until
 from kubernetes import config
 from repository import URL, Repository
 from test_client import APP, BROKEN, HOME, KEYS, NOTES, WORK
@@ -401,7 +401,7 @@ def test_every_reason_has_a_remedy_and_an_unknown_one_asks_for_an_upgrade() -> N
 
 def test_the_cli_explains_every_reason() -> None:
     """mypy checks that the package raises no other."""
-    subprocess.run([required("NODE_MOUNTS_CLI"), "explain", *get_args(Reason)], check=True)
+    subprocess.run([built("node-mounts"), "explain", *get_args(Reason)], check=True)
 
 
 TERMINATED = SimpleNamespace(claim_name=None, namespace=NAMESPACE)

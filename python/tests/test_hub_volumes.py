@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import yaml
-from cluster import GATEWAY, REPOSITORY, Cluster, Json, required, until
+from cluster import GATEWAY, REPOSITORY, Cluster, Json, asset, until
 from kubernetes_asyncio import client, config
 from kubespawner import KubeSpawner
 from test_guides import hub_values
@@ -32,7 +32,7 @@ def jhub(kubeconfig: str) -> Iterator[Cluster]:
     cluster = Cluster(kubeconfig, f"jhub-{secrets.token_hex(4)}")
     cluster.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": cluster.namespace}})
     command = [
-        *(f"{required('NODE_MOUNTS_HELM')}/helm", "template", "node-mounts", str(REPOSITORY / "charts/node-mounts")),
+        *(f"{asset('helm')}/bin/helm", "template", "node-mounts", str(REPOSITORY / "charts/node-mounts")),
         *("--namespace=node-mounts-system", "--api-versions=admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy"),
         f"--set=profile=jupyterhub,sharedVolume.claimName=shared,namespaces={{{cluster.namespace}}}",
         "--show-only=templates/admission-pods.yaml",

@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
-from cluster import NAMESPACE, Cluster, Json, required, until
+from cluster import NAMESPACE, Cluster, Json, built, until
 from kubernetes import config
 from repository import URL, Repository
 
@@ -25,7 +25,7 @@ POLICY = "pasted"
 
 def run(program: str, cluster: Cluster, *args: str) -> str:
     env = os.environ | {"KUBECONFIG": cluster.kubeconfig_of("ada")}
-    return subprocess.run([required(program), *args], env=env, capture_output=True, text=True, timeout=180).stderr
+    return subprocess.run([built(program), *args], env=env, capture_output=True, text=True, timeout=180).stderr
 
 
 # Each client mounts a source at "app", and returns the text of its error.
@@ -33,13 +33,13 @@ def run(program: str, cluster: Cluster, *args: str) -> str:
 
 def cli(cluster: Cluster, pod: str, kind: str, source: str, ref: str) -> str:
     flags = [f"--kind={kind}", f"--source={source}", f"--revision={ref}", "--mode=ro", f"--policy={POLICY}"]
-    return run("NODE_MOUNTS_CLI", cluster, "grant", pod, "--target=app", *flags)
+    return run("node-mounts", cluster, "grant", pod, "--target=app", *flags)
 
 
 def go(cluster: Cluster, pod: str, kind: str, source: str, ref: str) -> str:
     member = {"url": source, "commit": ref} if kind == "git" else {"name": source}
     spec = {"policy": POLICY, "author": {"name": "ada"}, "mounts": [{"target": "app", "readOnly": True, kind: member}]}
-    return run("NODE_MOUNTS_GO_CLIENT", cluster, "mount", pod, json.dumps(spec))
+    return run("clients", cluster, "mount", pod, json.dumps(spec))
 
 
 def python(cluster: Cluster, pod: str, kind: str, source: str, ref: str) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from cluster import REPOSITORY, Cluster, required, until
+from cluster import REPOSITORY, Cluster, asset, until
 from test_hub_volumes import POLICIES
 
 from node_mounts import Checkpoint, Client, MountError, SnapshotCopy, Workspace
@@ -27,7 +27,7 @@ def storeless(kubeconfig: str) -> Iterator[Cluster]:
     earlier = cluster.call("GET", cluster.path("workspaces", "earlier"))
     cluster.call("PUT", cluster.path("workspaces", "earlier/status"), earlier | {"status": earlier["status"] | status})
     command = [
-        *(f"{required('NODE_MOUNTS_HELM')}/helm", "template", "node-mounts", str(REPOSITORY / "charts/node-mounts")),
+        *(f"{asset('helm')}/bin/helm", "template", "node-mounts", str(REPOSITORY / "charts/node-mounts")),
         *("--namespace=node-mounts-system", "--api-versions=admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy"),
         f"--set=kinds.git.enabled=true,namespaces={{{cluster.namespace}}}",
         "--show-only=templates/admission-no-store.yaml",

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 import yaml
-from cluster import NAMESPACE, REPOSITORY, Cluster, Json, required, until
+from cluster import NAMESPACE, REPOSITORY, Cluster, Json, built, until
 from test_client import add_claim
 
 from node_mounts import Claim, Client, Empty, MountError, MountStatus, Status
@@ -21,7 +21,7 @@ def pod_with(status: Json, *command: str) -> Json:
 
 
 def cli(cluster: Cluster, *arguments: str) -> str:
-    command = [required("NODE_MOUNTS_CLI"), *arguments, "--kubeconfig", cluster.kubeconfig_of("service")]
+    command = [built("node-mounts"), *arguments, "--kubeconfig", cluster.kubeconfig_of("service")]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
 
 

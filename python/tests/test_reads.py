@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from agent import Agent
-from cluster import NAMESPACE, Cluster, adas, required
+from cluster import NAMESPACE, Cluster, adas, built
 from kubernetes import config
 from repository import URL
 
@@ -50,7 +50,7 @@ def workspace(mounts: Client, agent: Agent, served: Cluster, request: pytest.Fix
         served.store / NAMESPACE / served.call("GET", served.path("workspaces", adas(name)))["status"]["storeID"]
     )
     history = json.dumps({"url": URL, "commit": COMMIT, "git": BASE, "turns": getattr(request, "param", TURNS)})
-    subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "history", history, directory], check=True)
+    subprocess.run([built("clients"), "history", history, directory], check=True)
     return name
 
 
@@ -116,7 +116,7 @@ def test_a_comparison_across_a_pull_warns(either: Client, served: Cluster, works
         assert problem in str(either.diff(workspace=workspace, user="ada").warning)
     with pytest.warns(WorkspaceWarning, match="UpstreamChanges"):
         assert problem in str(either.patch(io.BytesIO(), workspace=workspace, user="ada").warning)
-    command = [required("NODE_MOUNTS_CLI"), "diff", "--workspace", workspace, "--policy=assistants", "--user=ada"]
+    command = [built("node-mounts"), "diff", "--workspace", workspace, "--policy=assistants", "--user=ada"]
     env = os.environ | {"KUBECONFIG": served.kubeconfig_of("service")}
     for flags in ([], ["--patch"]):
         assert f"warning: {problem}" in on_a_terminal(command + flags, env)
@@ -176,7 +176,7 @@ def test_the_cli_agrees_and_sends_no_control_characters_to_a_terminal(
 
     def cli(arguments: str) -> list[str]:
         words = arguments.replace("NAME", workspace).split()
-        return [required("NODE_MOUNTS_CLI"), *words, "--policy=assistants", "--user=ada"]
+        return [built("node-mounts"), *words, "--policy=assistants", "--user=ada"]
 
     first, second = mounts.checkpoints(workspace, user="ada")
     listed = json.loads(subprocess.check_output(cli("checkpoints NAME -o json"), env=env))["checkpoints"]

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from cluster import NAMESPACE, Cluster, Json, required, until
+from cluster import NAMESPACE, Cluster, Json, built, until
 from kubernetes import config
 
 from node_mounts import Client, InvalidArgumentError, Workspace
@@ -72,7 +72,7 @@ def claims(cluster: Cluster) -> dict[str, Json]:
 
 
 def delete_with_cli(cluster: Cluster, *arguments: str, account: str = "admin") -> subprocess.CompletedProcess[str]:
-    command = [required("NODE_MOUNTS_CLI"), "delete-user", "--kubeconfig", cluster.kubeconfig_of(account), *arguments]
+    command = [built("node-mounts"), "delete-user", "--kubeconfig", cluster.kubeconfig_of(account), *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
@@ -145,5 +145,5 @@ def test_the_cli_ends_the_sandbox_of_a_workspace_that_it_deletes(served: Cluster
     mounts.mount(pod, workspace, user="è").unmount()
     name = add_sandbox(served, "è", name=Names("assistants", "è").to_claim(workspace.name))
     arguments = ["delete", "workspace", workspace.name, "--user=è", "--policy=assistants"]
-    subprocess.run([required("NODE_MOUNTS_CLI"), *arguments, "--kubeconfig", served.kubeconfig], check=True)
+    subprocess.run([built("node-mounts"), *arguments, "--kubeconfig", served.kubeconfig], check=True)
     assert name not in claims(served)

@@ -17,6 +17,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -74,10 +75,7 @@ type program struct {
 }
 
 func (x benchmark) measure(b *testing.B, w workload) {
-	programs := []program{{"sdk", nil}, {"node-mounts-s3", mountOurs}}
-	if _, err := exec.LookPath("rclone"); err == nil {
-		programs = append(programs, program{"rclone", mountRclone})
-	}
+	programs := []program{{"sdk", nil}, {"node-mounts-s3", mountOurs}, {"rclone", mountRclone}}
 	samples := map[[3]string][]float64{} // by step, program and unit
 	for range x.rounds {
 		for _, p := range programs {
@@ -249,7 +247,7 @@ func mountRclone(t testing.TB, s *server, w workload, cache string) (string, int
 	}
 	before, err := os.Stat(dir)
 	must(t, err)
-	command := exec.Command("rclone", "mount", "--config", "", "--use-server-modtime", "--vfs-cache-mode", mode, "--cache-dir", cache,
+	command := exec.Command(assets.Path(t, "rclone", "bin/rclone"), "mount", "--config", "", "--use-server-modtime", "--vfs-cache-mode", mode, "--cache-dir", cache,
 		fmt.Sprint("--read-only=", w.readOnly), ":s3:"+bucketName, dir)
 	command.Env = []string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "RCLONE_S3_PROVIDER=Other", "RCLONE_S3_ENDPOINT=" + s.Endpoint, "RCLONE_S3_REGION=" + s.Region,

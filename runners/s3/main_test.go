@@ -26,6 +26,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/fscheck"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
@@ -90,26 +91,15 @@ func TestMain(m *testing.M) {
 // that one of them starts first closes its copies of the files that all of them have open, and a
 // close stores a file.
 func reexecute() int {
-	dir, err := os.MkdirTemp("", "node-mounts-s3-test-")
+	server, err := assets.Install("s3server")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	server := os.Getenv("NODE_MOUNTS_S3SERVER") // as in test/s3test
-	if server == "" {
-		server = filepath.Join(dir, "s3server")
-		build := exec.Command("go", "build", "-C", "../../test/s3server", "-o", server, ".")
-		build.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if out, err := build.CombinedOutput(); err != nil {
-			fmt.Fprintf(os.Stderr, "building test/s3server: %v\n%s", err, out)
-			return 1
-		}
-	}
 	inside := func(args ...string) *exec.Cmd {
 		inner := exec.Command("/proc/self/exe", slices.Concat(os.Args[1:], args)...)
 		inner.Args[0] = os.Args[0]
-		inner.Env = append(os.Environ(), insideVariable+"="+server)
+		inner.Env = append(os.Environ(), insideVariable+"="+server+"/bin/s3server")
 		// Unshareflags also makes every mount private.
 		inner.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 		return inner
@@ -462,7 +452,7 @@ func prepareAt(t testing.TB, dir string, s *server, e *endpoint, args ...string)
 			all = append(all, name, value)
 		}
 	}
-	m.command = exec.Command(runnerProgram(), append(all, args...)...)
+	m.command = exec.Command(runnerProgram, append(all, args...)...)
 	m.command.Env = []string{
 		"GOMEMLIMIT=400MiB",
 		runVariable + "=1", "AWS_CONTAINER_CREDENTIALS_FULL_URI=" + e.url, "AWS_CONTAINER_AUTHORIZATION_TOKEN=" + endpointToken,
@@ -495,13 +485,8 @@ func (m *mount) begin() {
 	})
 }
 
-// runnerProgram is what is run: this binary, or the one that NODE_MOUNTS_S3 names.
-func runnerProgram() string {
-	if program := os.Getenv("NODE_MOUNTS_S3"); program != "" {
-		return program
-	}
-	return "/proc/self/exe"
-}
+// runnerProgram is this binary, which plays the runner.
+const runnerProgram = "/proc/self/exe"
 
 // start launches a runner, and waits until the mount responds.
 func start(t testing.TB, s *server, e *endpoint, args ...string) *mount {

@@ -18,9 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/test/unpacked"
-
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -52,7 +51,7 @@ func TestOpeningAFileThatAnotherNodeCreatedDoesNotTruncateIt(t *testing.T) {
 }
 
 func TestADatabaseThatAnotherNodeCreatedStays(t *testing.T) {
-	program := unpacked.Program("SQLITE", "sqlite3")
+	program := assets.Shell(t, "sqlite", "sqlite3")
 	s, a, b := nodes(t)
 	b.names("")
 	must(t, a.shell(program+" db 'create table t(x); insert into t values (42)'"))
@@ -66,7 +65,7 @@ func TestADatabaseThatAnotherNodeCreatedStays(t *testing.T) {
 // A program keeps its database open, and changes it after another node has. Where that fails halfway,
 // SQLite leaves a journal, and the next process rolls the old pages back.
 func TestADatabaseThatAnotherNodeHasChangedStays(t *testing.T) {
-	program := unpacked.Program("SQLITE", "sqlite3")
+	program := assets.Shell(t, "sqlite", "sqlite3")
 	_, a, b := nodes(t)
 	must(t, a.shell(program+" db 'create table t(x); insert into t values (0)'"))
 	fill := program + " " + b.path("db") + " 'insert into t select value from generate_series(1, 5000)'"

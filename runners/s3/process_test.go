@@ -129,7 +129,7 @@ func TestItNeedsNothingButItsDescriptors(t *testing.T) {
 	for dir := root; dir != os.TempDir(); dir = filepath.Dir(dir) {
 		must(t, os.Chmod(dir, 0o755))
 	}
-	program, err := os.ReadFile(runnerProgram())
+	program, err := os.ReadFile(runnerProgram)
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(root, "program"), program, 0o755))
 	copyLibraries(t, root, "program")

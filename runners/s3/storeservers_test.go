@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -22,14 +23,14 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/storetest"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// storesVariable names a conda environment with MinIO, Garage and SeaweedFS. `make stores` sets it.
-const storesVariable = "NODE_MOUNTS_STORES"
+var allStores = flag.Bool("all-stores", false, "also test on MinIO, Garage and SeaweedFS, as `make stores` does")
 
 // realStore is a running S3 implementation with one bucket. Tests reach it only through its API.
 type realStore struct {
@@ -39,7 +40,7 @@ type realStore struct {
 	sdk     *s3.Client
 }
 
-// forEachStore runs a subtest on versitygw, and on the other stores if they are provided.
+// forEachStore runs a subtest on versitygw, and on the other stores with -all-stores.
 func forEachStore(t *testing.T, test func(*testing.T, *realStore)) {
 	stores := []struct {
 		name  string
@@ -50,7 +51,7 @@ func forEachStore(t *testing.T, test func(*testing.T, *realStore)) {
 		{"Garage", startGarage},
 		{"SeaweedFS", startSeaweedFS},
 	}
-	if os.Getenv(storesVariable) == "" {
+	if !*allStores {
 		stores = stores[:1]
 	}
 	for _, each := range stores {
@@ -75,7 +76,7 @@ func newStoreServer(t *testing.T) (s *server, port string) {
 }
 
 func startMinIO(t *testing.T) (*server, string) {
-	return withBucket(t, storetest.StartMinIO(t)), storeVersion(t, "minio-server")
+	return withBucket(t, storetest.StartMinIO(t)), storeVersion(t, "minio")
 }
 
 func startGarage(t *testing.T) (*server, string) {
@@ -111,7 +112,7 @@ func startSeaweedFS(t *testing.T) (*server, string) {
 		args = append(args, "-"+part+".port.grpc", grpc)
 		t.Cleanup(func() { _ = os.Remove("/tmp/seaweedfs-" + part + "-grpc-" + grpc + ".sock") }) // no flag moves it
 	}
-	weed := storeCommand(dir, "weed", args...)
+	weed := storeCommand(dir, assets.Path(t, "seaweedfs", "bin/weed"), args...)
 	weed.Env = append(weed.Env, "AWS_ACCESS_KEY_ID="+s.Credentials.AccessKeyID, "AWS_SECRET_ACCESS_KEY="+s.Credentials.SecretAccessKey)
 	startStoreProcess(t, weed)
 	createStoreBucket(t, s)
@@ -119,7 +120,7 @@ func startSeaweedFS(t *testing.T) (*server, string) {
 }
 
 func storeCommand(dir, program string, args ...string) *exec.Cmd {
-	command := exec.Command(filepath.Join(os.Getenv(storesVariable), "bin", program), args...)
+	command := exec.Command(program, args...)
 	command.Dir, command.Env = dir, []string{"HOME=" + dir, "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")}
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return command
@@ -129,7 +130,7 @@ func storeCommand(dir, program string, args ...string) *exec.Cmd {
 // because this build of Garage reports only a commit.
 func storeVersion(t *testing.T, pkg string) string {
 	t.Helper()
-	records, _ := filepath.Glob(filepath.Join(os.Getenv(storesVariable), "conda-meta", pkg+"-[0-9]*.json"))
+	records, _ := filepath.Glob(assets.Path(t, pkg, "conda-meta", pkg+"-*.json"))
 	if len(records) != 1 {
 		t.Fatalf("got the records %q for %s, want one", records, pkg)
 	}

@@ -1,6 +1,4 @@
 // Package apiserver runs a real etcd and a real kube-apiserver for tests.
-//
-// The binaries are found in KUBEBUILDER_ASSETS; `make test-integration` installs them and sets it.
 package apiserver
 
 import (
@@ -22,11 +20,9 @@ import (
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/ports"
 )
-
-// assetsVariable names the directory that contains etcd and kube-apiserver.
-const assetsVariable = "KUBEBUILDER_ASSETS"
 
 // timeout is generous for busy machines; a start normally takes five seconds.
 const timeout = 2 * time.Minute
@@ -46,17 +42,7 @@ func Start(t testing.TB) *Server {
 
 func start(t testing.TB, flags map[string]string) *Server {
 	t.Helper()
-	assets := os.Getenv(assetsVariable)
-	if assets == "" {
-		t.Fatalf("%s is not set: run `make test-integration`, or set it as `make kubernetes` prints it", assetsVariable)
-	}
-	names := []string{"etcd", "kube-apiserver"}
-	for _, name := range names {
-		if _, err := os.Stat(filepath.Join(assets, name)); err != nil {
-			t.Fatalf("%s: %v", assetsVariable, err)
-		}
-	}
-	programs := withWatchdog(t, assets, names...)
+	programs := withWatchdog(t, assets.Path(t, "kubernetes"), "etcd", "kube-apiserver")
 	env := &envtest.Environment{
 		// envtest's default of 20 s is too short on a busy machine.
 		ControlPlaneStartTimeout: timeout, ControlPlaneStopTimeout: timeout,

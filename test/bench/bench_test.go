@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
@@ -72,13 +73,17 @@ func BenchmarkCopies(b *testing.B) {
 
 // BenchmarkBuckets measures only buckets, and replaces only their section of the report.
 func BenchmarkBuckets(b *testing.B) {
-	requirePeers(b, "rclone")
 	publish(b, bucketsPart(measureBuckets(b)))
 }
 
 // BenchmarkBridge measures only the bridge, and replaces only its section of the report.
 func BenchmarkBridge(b *testing.B) {
-	requirePeers(b, "sshfs", "/usr/sbin/sshd")
+	// These are not assets, because sshd needs its account on this machine.
+	for _, program := range []string{"sshfs", "/usr/sbin/sshd"} {
+		if _, err := exec.LookPath(program); err != nil {
+			b.Fatalf("the report compares with %s, which is not installed. On Debian: apt-get install sshfs openssh-server", program)
+		}
+	}
 	var runs []map[string]measured
 	for range results.MinRuns {
 		runs = append(runs, benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x"))
@@ -86,12 +91,11 @@ func BenchmarkBridge(b *testing.B) {
 	publish(b, bridgePart(medians(runs)))
 }
 
-func requirePeers(b *testing.B, programs ...string) {
+// addToPath puts the programs of some assets first in PATH.
+func addToPath(b *testing.B, names ...string) {
 	b.Helper()
-	for _, peer := range programs {
-		if _, err := exec.LookPath(peer); err != nil {
-			b.Fatalf("the report compares with %s, which is not installed. On Debian: apt-get install rclone sshfs openssh-server restic zstd sqlite3 npm", peer)
-		}
+	for _, name := range names {
+		b.Setenv("PATH", assets.Path(b, name, "bin")+":"+os.Getenv("PATH"))
 	}
 }
 

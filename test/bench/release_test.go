@@ -22,11 +22,10 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/assets"
 )
 
 const (
-	// helmEnv names the directory with the helm binary.
-	helmEnv          = "NODE_MOUNTS_HELM"
 	releaseNamespace = "node-mounts-system"
 	agentAccount     = "datalayer-node-mounts"
 	// serviceAccount is that of the service that creates the claims.
@@ -61,7 +60,7 @@ func newRelease(b *testing.B, values ...string) *release {
 	config := apiserver.Start(b).Admin
 	config.QPS, config.WarningHandler = -1, rest.NoWarnings{}
 	c := &release{b: b, config: config, admin: kubernetes.NewForConfigOrDie(config), objects: dynamic.NewForConfigOrDie(config)}
-	helm := exec.Command(filepath.Join(os.Getenv(helmEnv), "helm"), "template", "node-mounts", "../../charts/node-mounts", "-n", releaseNamespace,
+	helm := exec.Command(assets.Path(b, "helm", "bin/helm"), "template", "node-mounts", "../../charts/node-mounts", "-n", releaseNamespace,
 		"--kube-version=v1.37.0", "--set", "profile=sandboxes,sharedVolume.claimName=shared,namespaces={"+namespace+"}")
 	for _, value := range values {
 		helm.Args = append(helm.Args, "--set", value)
@@ -74,7 +73,7 @@ func newRelease(b *testing.B, values ...string) *release {
 	}
 	kubeconfig, cache := writeKubeconfig(b, config), b.TempDir()
 	kubectl := func(input []byte, args string) {
-		cmd := exec.Command(filepath.Join(os.Getenv("KUBEBUILDER_ASSETS"), "kubectl"), append(strings.Fields(args), "--kubeconfig", kubeconfig, "--cache-dir", cache)...)
+		cmd := exec.Command(assets.Path(b, "kubernetes", "kubectl"), append(strings.Fields(args), "--kubeconfig", kubeconfig, "--cache-dir", cache)...)
 		cmd.Stdin = bytes.NewReader(input)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			b.Fatalf("kubectl %s: %v\n%s", args, err, out)

@@ -7,7 +7,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -24,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/retention"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/crowd"
 	"github.com/datalayer/node-mounts/test/ports"
@@ -88,7 +88,7 @@ func (r *report) scale(few, many *scaleRun) {
 
 // chartMemoryLimit returns the GOMEMLIMIT that the chart gives both controllers.
 func chartMemoryLimit(b *testing.B) string {
-	manifest, err := exec.Command(filepath.Join(os.Getenv(helmEnv), "helm"), "template", "../../charts/node-mounts", "-s", "templates/workspaces.yaml",
+	manifest, err := exec.Command(assets.Path(b, "helm", "bin/helm"), "template", "../../charts/node-mounts", "-s", "templates/workspaces.yaml",
 		"--kube-version=v1.37.0", "--set", "profile=sandboxes,sharedVolume.claimName=shared").Output()
 	must(b, err)
 	found := regexp.MustCompile(`GOMEMLIMIT\s+value: "(\d+)"`).FindSubmatch(manifest)

@@ -91,7 +91,7 @@ type storeBucketWorld struct {
 // BenchmarkStoreBucket measures workspaces in a bucket beside restic, and replaces only that section. It runs no workspace
 // controller, whose requests the tests of that package count. With -short it uses small sizes, to check the benchmark itself.
 func BenchmarkStoreBucket(b *testing.B) {
-	requirePeers(b, "restic", "npm")
+	addToPath(b, "nodejs", "store-peers")
 	w := newStoreBucketWorld(b)
 	w.project = w.installPackages()
 	began := time.Now()

@@ -27,7 +27,7 @@ type storeReadsWorld struct {
 // only that section. With -short it uses small sizes, to check the benchmark itself.
 func BenchmarkStoreReads(b *testing.B) {
 	const smallSaves = 3
-	requirePeers(b, "npm")
+	addToPath(b, "nodejs")
 	w := &storeReadsWorld{storeBucketWorld: newStoreBucketWorld(b)}
 	w.project = w.installPackages()
 	p, other := w.pods[0], w.nodes[1]

@@ -66,7 +66,7 @@ type storeWorld struct {
 // BenchmarkStore measures what saves store and cost, beside `tar | zstd -1` and restic, and replaces only that section.
 // With -short it uses small sizes, to check the benchmark itself.
 func BenchmarkStore(b *testing.B) {
-	requirePeers(b, "restic", "zstd", "sqlite3", "npm")
+	addToPath(b, "nodejs", "store-peers")
 	path := build(b, "cmd/node-mounts-agent")
 	began := time.Now()
 	copies, _, _ := newCopiesWorld(b, path)

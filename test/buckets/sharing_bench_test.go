@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -105,7 +106,7 @@ func grantModel(w *world, endpoint string, pods int) (m modelMounts) {
 func mountRclone(w *world, endpoint string, pods int) (m modelMounts) {
 	for range pods {
 		dir, cache := w.t.TempDir(), w.t.TempDir()
-		cmd := exec.Command("rclone", "mount", "--config=", "--read-only", "--use-server-modtime", "--vfs-cache-mode=full", "--cache-dir="+cache,
+		cmd := exec.Command(assets.Path(w.t, "rclone", "bin/rclone"), "mount", "--config=", "--read-only", "--use-server-modtime", "--vfs-cache-mode=full", "--cache-dir="+cache,
 			"--s3-provider=Other", "--s3-endpoint="+endpoint, "--s3-region="+w.s3.Region, "--s3-access-key-id="+w.s3.Credentials.AccessKeyID,
 			"--s3-secret-access-key="+w.s3.Credentials.SecretAccessKey, ":s3:"+bucketName, dir)
 		cmd.Env, cmd.Stderr = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + cache}, os.Stderr

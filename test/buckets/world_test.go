@@ -22,12 +22,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
+	"github.com/datalayer/node-mounts/test/assets"
+	"github.com/datalayer/node-mounts/test/race"
 	"github.com/datalayer/node-mounts/test/s3test"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
-
-// The programs, built once for all tests.
-var serverProgram, filesystemProgram string
 
 func TestMain(m *testing.M) {
 	supervisortest.Main()
@@ -36,24 +35,16 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	os.Exit(run(m))
+	os.Exit(m.Run())
 }
 
-func run(m *testing.M) int {
-	dir, err := os.MkdirTemp("", "buckets")
-	if err == nil {
-		// The supervisor's children execute what lies there.
-		err = os.Chmod(dir, 0o755)
+// filesystemProgram returns the runner, with the race detector if the test has it.
+func filesystemProgram(t testing.TB) string {
+	t.Helper()
+	if race.Enabled {
+		return assets.Path(t, "s3-race", "bin/s3")
 	}
-	if err == nil {
-		defer func() { _ = os.RemoveAll(dir) }()
-		serverProgram, filesystemProgram, err = s3test.Build(dir)
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	return m.Run()
+	return assets.Path(t, "s3", "bin/s3")
 }
 
 const (
@@ -85,7 +76,7 @@ type world struct {
 func newWorld(t testing.TB, args ...string) *world {
 	t.Helper()
 	w := &world{
-		t: t, s3: s3test.Start(t, serverProgram, args, bucketName), supervisor: supervisortest.Start(t),
+		t: t, s3: s3test.Start(t, args, bucketName), supervisor: supervisortest.Start(t),
 		secrets: &agenttest.Secrets{}, log: &textlog.Log{}, set: func(*bucket.Settings) {}, end: func() {},
 	}
 	t.Cleanup(func() { w.end() })
@@ -104,7 +95,7 @@ func (w *world) restart() {
 	reader := &secret.Reader{Source: w.secrets}
 	log := slog.New(slog.NewTextHandler(io.MultiWriter(w.log, os.Stderr), &slog.HandlerOptions{Level: slog.LevelInfo}))
 	settings := bucket.Settings{
-		Program: filesystemProgram, Region: w.s3.Region, EndpointURL: w.s3.Endpoint, PathStyle: true, CA: []byte(w.s3.CA),
+		Program: filesystemProgram(w.t), Region: w.s3.Region, EndpointURL: w.s3.Endpoint, PathStyle: true, CA: []byte(w.s3.CA),
 		CacheSize: 256 << 20, Memory: 512 << 20,
 	}
 	w.set(&settings)

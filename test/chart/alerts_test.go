@@ -18,18 +18,12 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/telemetry"
+	"github.com/datalayer/node-mounts/test/assets"
 )
-
-// promtoolVariable names Prometheus's own checker.
-const promtoolVariable = "PROMTOOL"
 
 func promtool(t *testing.T, stdin io.Reader, args ...string) {
 	t.Helper()
-	path := os.Getenv(promtoolVariable)
-	if path == "" {
-		t.Fatalf("%s is not set: run `make test-integration`, or unpack it with `tools/debs DIR prometheus` and set it to DIR/usr/bin/promtool", promtoolVariable)
-	}
-	cmd := exec.CommandContext(t.Context(), path, args...)
+	cmd := exec.CommandContext(t.Context(), assets.Path(t, "prometheus", "usr/bin/promtool"), args...)
 	cmd.Stdin = stdin
 	out, err := cmd.CombinedOutput()
 	if err != nil {

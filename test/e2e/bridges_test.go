@@ -34,7 +34,7 @@ type laptop struct {
 // program is one that people run on the laptop.
 func (l *laptop) program(t *testing.T, name string, args ...string) *exec.Cmd {
 	t.Helper()
-	cmd := exec.Command(filepath.Join(cmp.Or(l.commands, os.Getenv(commandsEnv)), name), args...)
+	cmd := exec.Command(filepath.Join(cmp.Or(l.commands, imageCommands()), name), args...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+cmp.Or(l.kubeconfig, l.Kubeconfig()), "NODE_MOUNTS_RELAY=http://"+l.relay, "NODE_MOUNTS_RELAY_TOKEN="+l.token)
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	return cmd

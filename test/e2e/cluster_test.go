@@ -34,9 +34,6 @@ const (
 	agentRoot = "/var/lib/datalayer/node-mount-gateway"
 )
 
-// commandsEnv is the folder with the commands as the image has them.
-const commandsEnv = "NODE_MOUNTS_COMMANDS"
-
 // world is a node with a claim, and with the release installed as people install
 // it.
 type world struct {
@@ -86,7 +83,7 @@ func newWorld(t *testing.T, s setup) *world {
 // The cluster needs setup.workers. Stopping the worker earlier is a power cut.
 func (w *world) join(t *testing.T) *world {
 	t.Helper()
-	n, err := w.Join(within(t, 3*time.Minute), t.TempDir(), os.Getenv(archiveEnv))
+	n, err := w.Join(within(t, 3*time.Minute), t.TempDir(), agentArchive())
 	must(t, err)
 	stopAfter(t, n)
 	return &world{Node: n, api: w.api, operator: w.operator, store: w.store}
@@ -153,7 +150,7 @@ func (w *world) makeCluster(t *testing.T, source *corev1.PersistentVolumeSource)
 // command runs node-mounts in the lab, against the cluster. The output is both
 // streams.
 func (w *world) command(ctx context.Context, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(os.Getenv(commandsEnv), "node-mounts"), args...)
+	cmd := exec.CommandContext(ctx, filepath.Join(imageCommands(), "node-mounts"), args...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+w.Kubeconfig())
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -232,7 +229,7 @@ func (w *world) create(t *testing.T, p *corev1.Pod) *corev1.Pod {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if t.Failed() {
-			description, _ := exec.CommandContext(ctx, filepath.Join(os.Getenv(assetsEnv), "kubectl"), "--kubeconfig", w.Kubeconfig(), "describe", "pod", "-n", p.Namespace, p.Name).CombinedOutput()
+			description, _ := exec.CommandContext(ctx, installed("kubernetes", "kubectl"), "--kubeconfig", w.Kubeconfig(), "describe", "pod", "-n", p.Namespace, p.Name).CombinedOutput()
 			t.Logf("%s", description)
 		}
 		_ = w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{}) // most tests have done so

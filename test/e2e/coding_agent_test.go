@@ -10,7 +10,7 @@ import (
 
 // forkUnderAnotherTarget prints the library that a fork's virtualenv imports. It runs outside the cluster.
 const forkUnderAnotherTarget = `
-"$` + venvEnv + `/bin/python" - <<'END'
+"$VENV/bin/python" - <<'END'
 from node_mounts import Client, Workspace
 from node_mounts.sandboxes import SandboxClient
 options = {"policy": "coding-agent", "namespace": "datalayer-runtimes"}
@@ -24,7 +24,7 @@ END`
 const switchToGVisor = `
 kubectl apply -f - <<<'{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: ` + gvisor + `}'
 kubectl -n datalayer-runtimes delete --cascade=foreground sandboxwarmpool assistants
-"$` + venvEnv + `/bin/python" -c 'import node_mounts; node_mounts.Client(policy="coding-agent", namespace="datalayer-runtimes").delete_user("ada")'
+"$VENV/bin/python" -c 'import node_mounts; node_mounts.Client(policy="coding-agent", namespace="datalayer-runtimes").delete_user("ada")'
 sed -i 's/^    spec:/&\n      runtimeClassName: gvisor/' examples/coding-agent/pool.yaml
 kubectl apply -f examples/coding-agent/pool.yaml
 kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants
@@ -62,7 +62,7 @@ func TestCodingAgentGuideWorksWithABucket(t *testing.T) {
 
 	t.Run("the patch has only the fix", func(t *testing.T) {
 		wantMatch(t, r.do(t, `git clone -qb main "https://$GIT_SERVER/jpvanhal/inflection.git"; cd inflection
-git apply --numstat --apply ../fix.patch; "$`+venvEnv+`/bin/python" -m pytest -q`),
+git apply --numstat --apply ../fix.patch; "$VENV/bin/python" -m pytest -q`),
 			`\A1\t1\tinflection/__init__.py\n\.`)
 	})
 	t.Run("under another target, a virtualenv runs the original's code", func(t *testing.T) {

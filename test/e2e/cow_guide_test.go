@@ -74,7 +74,7 @@ node-mounts revoke sandbox scratch draft -n datalayer-runtimes --discard
 func firstMountManifest(t *testing.T) []byte {
 	text, err := os.ReadFile("../../docs/first-mount.yaml")
 	must(t, err)
-	return []byte(strings.NewReplacer(releasedImage, os.Getenv(imageEnv), "busybox:1.37", sandboxImage).Replace(string(text)))
+	return []byte(strings.NewReplacer(releasedImage, agentImage, "busybox:1.37", sandboxImage).Replace(string(text)))
 }
 
 // gVisorManifest replaces that file with a Pod under gVisor.
@@ -177,7 +177,7 @@ func (w *world) wantStored(t *testing.T, count int) {
 // gitWorksInACopy uses the agent's image for the sandboxes, because it has git.
 func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
 	pods := w.runTenants(t, "git", func(r *client.Runtime) {
-		r.Image, r.Command = os.Getenv(imageEnv), []string{"sh", "-c", `echo "$CA" >/tmp/ca.crt; trap exit TERM; sleep infinity & wait`}
+		r.Image, r.Command = agentImage, []string{"sh", "-c", `echo "$CA" >/tmp/ca.crt; trap exit TERM; sleep infinity & wait`}
 		r.Env = []corev1.EnvVar{{Name: "CA", Value: string(w.server.CA())}, {Name: "GIT_SSL_CAINFO", Value: "/tmp/ca.crt"}}
 	})
 	upstream := w.repo.CommitFiles("next", map[string]string{"NEWS": "news\n"}, w.commit)

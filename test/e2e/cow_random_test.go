@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -28,7 +27,7 @@ func fscheckPasses(t *testing.T, w *cowWorld, pods tenants) {
 			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(soak.Size(3, 60)) * time.Second, Processes: 2,
 			Command: func(env []string) *exec.Cmd {
 				kubectl := []string{"--kubeconfig", w.Kubeconfig(), "exec", "-i", "-n", p.Namespace, p.Name, "--", "env"}
-				return exec.Command(filepath.Join(os.Getenv(assetsEnv), "kubectl"), slices.Concat(kubectl, env, []string{"tenant"})...)
+				return exec.Command(installed("kubernetes", "kubectl"), slices.Concat(kubectl, env, []string{"tenant"})...)
 			},
 		})
 	})

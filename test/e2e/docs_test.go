@@ -20,6 +20,7 @@ import (
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -164,11 +165,11 @@ func (r reader) run(t *testing.T, script, input string) (string, error) {
 	if r.dir != "" { // the pages' commands run in a checkout
 		_ = os.Symlink(repository+"/charts", r.dir+"/charts") // it may exist
 	}
-	commands, assets := os.Getenv(commandsEnv), os.Getenv(assetsEnv)
+	path := strings.Join([]string{imageCommands(), installed("kubernetes"), installed("helm", "bin"), os.Getenv("PATH")}, ":")
+	venv := assets.Path(t, "python-client")
 	cmd := exec.CommandContext(within(t, cmp.Or(r.timeout, 10*time.Minute)), "bash", "-euc", script)
 	cmd.Dir, cmd.Stdin = r.dir, strings.NewReader(input)
-	cmd.Env = append(os.Environ(), "KUBECONFIG="+r.kubeconfig, "PATH="+commands+":"+assets+":"+os.Getenv(helmEnv)+":"+os.Getenv("PATH"),
-		"REPOSITORY="+repository)
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+r.kubeconfig, "PATH="+path, "REPOSITORY="+repository, "VENV="+venv)
 	cmd.Env = append(cmd.Env, r.env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err

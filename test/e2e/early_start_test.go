@@ -19,7 +19,7 @@ import (
 )
 
 // withWait adds the template's init container, which pooled omits to save a second per Pod.
-func withWait(r *client.Runtime) { r.SkipWait, r.NodeMountsImage = false, os.Getenv(imageEnv) }
+func withWait(r *client.Runtime) { r.SkipWait, r.NodeMountsImage = false, agentImage }
 
 // earlyPods are the Pods of one runtime that start while the node has no agent.
 type earlyPods struct {

@@ -5,17 +5,23 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/datalayer/node-mounts/test/assets"
 )
 
-const (
-	harborPage = "docs/guides/harbor.md"
-	harborEnv  = "NODE_MOUNTS_HARBOR" // directory: a Python installation with Harbor
-)
+const harborPage = "docs/guides/harbor.md"
+
+// checkHarborClient checks the requirements and the types of our environment for Harbor.
+const checkHarborClient = `cd "$REPOSITORY/python"
+"$HARBOR/bin/pip" install -q --dry-run --no-index "$(echo "$VENV"/*.whl)[harbor]"
+"$HARBOR/bin/mypy" src/node_mounts/harbor.py`
 
 // TestRootsRunHarborsTasks starts the page's pool, and runs testdata/sdk/test_harbor.py.
 //
 //soak:only sandboxes
 func TestRootsRunHarborsTasks(t *testing.T) {
+	harbor := assets.Path(t, "harbor")
+	reader{dir: t.TempDir(), env: []string{"HARBOR=" + harbor}}.do(t, checkHarborClient)
 	w := newRootWorld(t)
 	w.addNode(t)
 	pushHarborImages(t)
@@ -39,7 +45,7 @@ func TestRootsRunHarborsTasks(t *testing.T) {
 				user, connection = w.service, "KUBERNETES_SERVICE_HOST="
 			}
 			t.Log(user.do(t, `cd "$REPOSITORY/test/e2e/testdata/sdk"
-export PATH="$`+harborEnv+`/bin:$PATH" PYTHONPATH="$REPOSITORY/python/src" POOL=harbor REGISTRY=`+rootRegistry+` `+connection+`
+export PATH="`+harbor+`/bin:$PATH" PYTHONPATH="$REPOSITORY/python/src" POOL=harbor REGISTRY=`+rootRegistry+` `+connection+`
 pytest -v --tb=short --durations=0 -p no:cacheprovider test_harbor.py`))
 		})
 	}
@@ -54,7 +60,7 @@ func pushHarborImages(t *testing.T) {
 		{"entrypoint", "musl", `"Entrypoint": ["sh", "-c", "httpd -p 9090 -h /etc && exec \"$@\"", "sh"]`},
 		{"bad-entrypoint", "musl", `"Entrypoint": ["false"]`},
 	} {
-		layer, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), image.base+".tar"))
+		layer, err := os.ReadFile(assets.Path(t, "root-images", image.base+".tar"))
 		must(t, err)
 		pushLayers(t, "library/"+image.name, "v1", `{"Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"], `+image.settings+`}`, layer)
 	}

@@ -1,9 +1,7 @@
 package e2e_test
 
 import (
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -11,14 +9,13 @@ import (
 )
 
 const (
-	helmEnv     = "NODE_MOUNTS_HELM" // directory with the helm binary
 	helmRelease = "node-mounts"
 	chartDir    = "../../charts/node-mounts"
 )
 
 // testNodeValues are the flags of Helm that every test node needs.
 func testNodeValues() []string {
-	image := os.Getenv(imageEnv)
+	image := agentImage
 	colon := strings.LastIndex(image, ":")
 	return []string{
 		"--set", "image.repository=" + image[:colon], "--set-string", "image.tag=" + image[colon+1:], "--set", "image.pullPolicy=Never",
@@ -37,7 +34,7 @@ func setFlags(values ...string) (flags []string) {
 
 func helmCommand(t *testing.T, args ...string) *exec.Cmd {
 	t.Helper()
-	return exec.CommandContext(within(t, 5*time.Minute), filepath.Join(os.Getenv(helmEnv), "helm"), append(args, "-n", system)...)
+	return exec.CommandContext(within(t, 5*time.Minute), installed("helm", "bin/helm"), append(args, "-n", system)...)
 }
 
 // helm runs Helm against the cluster, and returns both of its streams.

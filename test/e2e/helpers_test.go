@@ -33,7 +33,7 @@ const (
 // withCommands gives the machine the commands, as an administrator does who has to
 // recover a Pod there.
 func withCommands(o *node.Options) {
-	o.BindMounts = map[string]string{commandsDir: os.Getenv(commandsEnv)}
+	o.BindMounts = map[string]string{commandsDir: imageCommands()}
 }
 
 // ok runs node-mounts, which has to end with this status, and returns what it

@@ -24,11 +24,9 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
-
-// registryEnv is the program of the CNCF Distribution registry.
-const registryEnv = "NODE_MOUNTS_REGISTRY"
 
 const (
 	// The lab and the machine share their network, and containerd accepts plain HTTP on localhost.
@@ -49,7 +47,7 @@ func startRegistries(t *testing.T) {
 	for host, auth := range map[string]string{registryHost: "auth: {htpasswd: {realm: test, path: " + dir + "/htpasswd}}", publicRegistryHost: ""} {
 		config := filepath.Join(dir, host+".yaml")
 		must(t, os.WriteFile(config, fmt.Appendf(nil, "version: 0.1\nstorage: {filesystem: {rootdirectory: %s/data}}\nhttp: {addr: %q}\n%s\n", dir, host, auth), 0o600))
-		cmd := exec.CommandContext(t.Context(), os.Getenv(registryEnv), "serve", config)
+		cmd := exec.CommandContext(t.Context(), assets.Path(t, "registry", "usr/bin/docker-registry"), "serve", config)
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		must(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Wait() }) // killed by its context

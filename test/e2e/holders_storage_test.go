@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -31,7 +30,7 @@ const (
 )
 
 // programsDir has the programs that tools/testimages builds.
-func programsDir() string { return filepath.Join(os.Getenv(imagesEnv), "programs") }
+func programsDir() string { return installed("test-images", "programs") }
 
 const driverDaemonSet = `
 apiVersion: apps/v1

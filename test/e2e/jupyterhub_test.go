@@ -23,14 +23,15 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-// jupyterEnv is the archive of jupyterImage.
-const jupyterEnv, jupyterImage = "NODE_MOUNTS_JUPYTER", "docker.io/datalayer/node-mounts-jupyter:test"
+// jupyterImage is in the asset "jupyter".
+const jupyterImage = "docker.io/datalayer/node-mounts-jupyter:test"
 
 const jupyterHubPage = "docs/guides/jupyterhub.md"
 
@@ -46,7 +47,7 @@ make() { command make -n -C "$REPOSITORY" "$@" >/dev/null; }
 kubectl() {
 	case "$1 $2" in
 	"port-forward "*) ;;
-	"exec deploy/hub") shift 6 && "$` + venvEnv + `/bin/python" "$@" ;;
+	"exec deploy/hub") shift 6 && "$VENV/bin/python" "$@" ;;
 	*) command kubectl "$@" ;;
 	esac
 }
@@ -71,7 +72,7 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 	image := importAgent(t, n)
 	tag(t, n, image, "registry.example.org/node-mounts:dev")
 	tag(t, n, image, releasedImage)
-	must(t, n.Import(within(t, 2*time.Minute), os.Getenv(jupyterEnv)))
+	importImage(t, n, assets.Path(t, "jupyter", "image.tar"))
 	provision(t, n)
 	w := &world{Node: n, api: n.Client()}
 	w.offerGVisor(t)
@@ -106,10 +107,8 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 
 // serveWeather starts an S3 server with the page's bucket, and returns the shell's variables for it.
 func serveWeather(t *testing.T, w *world) []string {
-	program, _, err := s3test.Build(t.TempDir())
-	must(t, err)
 	port := ports.Reserve(t)
-	s3 := s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, weatherBucket)
+	s3 := s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), port)}, weatherBucket)
 	s3.Put(weatherBucket, "readme.txt", []byte("sunny\n"))
 	key := s3.Key()
 	return []string{
@@ -188,7 +187,7 @@ func startHub(t *testing.T, r reader) (stop func()) {
 	testdata, err := filepath.Abs("testdata")
 	must(t, err)
 	var log bytes.Buffer
-	hub := exec.CommandContext(t.Context(), filepath.Join(os.Getenv(venvEnv), "bin/python"), "-m", "jupyterhub", "-f", testdata+"/jupyterhub_config.py")
+	hub := exec.CommandContext(t.Context(), assets.Path(t, "python-client", "bin/python"), "-m", "jupyterhub", "-f", testdata+"/jupyterhub_config.py")
 	hub.Dir, hub.Stdout, hub.Stderr = r.dir, &log, &log
 	hub.Env = slices.Concat(os.Environ(), r.env, []string{"KUBECONFIG=hub.kubeconfig", "PYTHONPATH=" + testdata})
 	must(t, hub.Start())
@@ -229,7 +228,7 @@ type hubUser struct {
 // spawn starts a server with KubeSpawner alone, which saves starting the hub.
 func (u hubUser) spawn(t *testing.T, w *world, r reader) *corev1.Pod {
 	t.Helper()
-	r.do(t, fmt.Sprintf(`KUBECONFIG=hub.kubeconfig "$%s/bin/python" "$REPOSITORY/test/e2e/testdata/spawn.py" %s %s %d %s`, venvEnv, jupyterImage, u.name, u.uid, u.class))
+	r.do(t, fmt.Sprintf(`KUBECONFIG=hub.kubeconfig "$VENV/bin/python" "$REPOSITORY/test/e2e/testdata/spawn.py" %s %s %d %s`, jupyterImage, u.name, u.uid, u.class))
 	return w.server(t, u.name, "")
 }
 

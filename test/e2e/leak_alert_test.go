@@ -19,21 +19,16 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
-
-// prometheusEnv is a folder: Prometheus as Debian has it, unpacked.
-const prometheusEnv = "NODE_MOUNTS_PROMETHEUS"
 
 // TestLeakAlertFiresUntilTheLeakIsFixed scrapes the release with a real Prometheus that has the
 // chart's own PodMonitor and alerts. On the way, every query of the dashboard must return data.
 //
 //soak:only operations
 func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
-	bin := filepath.Join(os.Getenv(prometheusEnv), "usr/bin")
-	if _, err := os.Stat(filepath.Join(bin, "prometheus")); err != nil {
-		t.Fatalf("%s: %v: run `make e2e`", prometheusEnv, err)
-	}
+	bin := assets.Path(t, "prometheus", "usr/bin")
 	w := newWorld(t, setup{
 		node: func(o *node.Options) { o.BindMounts = map[string]string{"/opt/prometheus": bin} },
 		set: []string{

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -72,8 +71,6 @@ kubectl create secret docker-registry pull -n blue --docker-server $PRIVATE --do
 `
 
 func newTeamsWorld(t *testing.T) *teamsWorld {
-	program, _, err := s3test.Build(t.TempDir())
-	must(t, err)
 	w := &teamsWorld{pods: map[string]*corev1.Pod{}, holderWorld: &holderWorld{cowWorld: newBareCowWorld(t, func(o *node.Options) {
 		o.DiskSize, o.KubeletFlags = 64<<30, []string{"--max-pods=30"}
 	})}}
@@ -86,14 +83,14 @@ func newTeamsWorld(t *testing.T) *teamsWorld {
 		}
 	}
 	port := ports.Reserve(t)
-	w.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
+	w.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	w.s3.Put(bucketName, "data", []byte("data\n"))
 	startRegistries(t)
 	w.install(t, append(w.gitValues(), "profile=", "controller.replicas=1", "credentials=true", "supervisor.shutdownDelaySeconds=1",
 		"kinds.git.enabled=true", "kinds.image.enabled=true", "kinds.secret.enabled=true", "kinds.bridge.enabled=true", "relay.host=relay.example.org",
 		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+w.s3.Endpoint, "kinds.bucket.region="+w.s3.Region, "kinds.bucket.ports={"+port+"}",
 		"kinds.git.checkoutSize=1Mi", "kinds.bucket.cacheSize=64Mi", "kinds.bucket.memory=128Mi")...)
-	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
+	tag(t, w.Node, agentImage, releasedImage)
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
 
 	more := []string{"ada-buckets", "ada-code", "ada-copies", "ada-held", "ada-homes"}

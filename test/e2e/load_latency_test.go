@@ -222,7 +222,7 @@ func TestClaimsAreMeasured(t *testing.T) {
 
 func claimLatency(t *testing.T, w *world, r *report) {
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
-	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
+	tag(t, w.Node, agentImage, releasedImage)
 	ada, bob := guideUser{w: w, name: "ada"}, guideUser{w: w, name: "bob"}
 	if out, err := (reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig()}).run(t, "API_KEY=key\n"+ada.block(t, "API_KEY="), ""); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -1,31 +1,22 @@
-// Package e2e_test tests the image, the chart and the clients on real Kubernetes nodes. `make e2e` fetches the
-// dependencies and runs the tests.
+// Package e2e_test tests the image, the chart and the clients on real Kubernetes nodes. `make e2e` runs the
+// tests in parallel.
 package e2e_test
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+	"runtime"
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// What `make e2e` hands over.
-const (
-	assetsEnv  = "KUBEBUILDER_ASSETS"        // folder: Kubernetes
-	debsEnv    = "NODE_MOUNTS_DEBS"          // folder: the network plugins, unpacked
-	runcEnv    = "NODE_MOUNTS_RUNC"          // folder: runc
-	runtimeEnv = "NODE_MOUNTS_RUNTIMES"      // folder: containerd and gVisor
-	imagesEnv  = "NODE_MOUNTS_IMAGES"        // folder: archives of the tests' own images
-	archiveEnv = "NODE_MOUNTS_AGENT_ARCHIVE" // file: the agent's image
-	imageEnv   = "NODE_MOUNTS_AGENT_IMAGE"   // its name
-	cacheEnv   = "NODE_MOUNTS_CACHE"         // folder: where the tools keep Docker and qemu
-)
+// agentImage is the name under which tools/assets.txt builds the image.
+const agentImage = "ghcr.io/datalayer/node-mounts:dev"
 
 func TestMain(m *testing.M) {
 	if from := os.Getenv(serveEnv); from != "" {
@@ -34,41 +25,56 @@ func TestMain(m *testing.M) {
 	os.Exit(node.Main(equipped, m.Run))
 }
 
-// equipped returns an error that names the missing prerequisite.
+// equipped installs the assets of every node before the tests' timeout starts.
 func equipped() error {
-	var missing []string
-	for _, need := range []struct{ variable, file string }{
-		{assetsEnv, "kubelet"}, {debsEnv, "usr/lib/cni"}, {runcEnv, "bin/runc"}, {runtimeEnv, "containerd"}, {imagesEnv, "pause.tar"}, {archiveEnv, ""},
-	} {
-		value := os.Getenv(need.variable)
-		if _, err := os.Stat(filepath.Join(value, need.file)); value == "" || err != nil {
-			missing = append(missing, need.variable)
+	for _, name := range []string{"kubernetes", "cni", "runc", "runtimes", "helm", "test-images", "image"} {
+		if _, err := assets.Install(name); err != nil {
+			return err
 		}
 	}
-	if os.Getenv(imageEnv) == "" {
-		missing = append(missing, imageEnv)
+	return nil
+}
+
+// installed returns a path in one of the assets of equipped.
+func installed(name string, elem ...string) string {
+	dir, err := assets.Install(name)
+	if err != nil {
+		panic(err)
 	}
-	if len(missing) == 0 {
-		return nil
-	}
-	return fmt.Errorf("run `make e2e`, which gets what these tests need and sets %s", strings.Join(missing, ", "))
+	return filepath.Join(dir, filepath.Join(elem...))
+}
+
+func agentArchive() string { return installed("image", "image-"+runtime.GOARCH+".tar") }
+
+func rootArchive() string { return installed("image", "root-image-"+runtime.GOARCH+".tar") }
+
+// imageCommands returns the directory with the commands as the image has them.
+func imageCommands() string { return installed("image", "linux-"+runtime.GOARCH) }
+
+// importImage gives a node a large image.
+func importImage(t *testing.T, n *node.Node, archive string) {
+	t.Helper()
+	must(t, n.Import(within(t, 5*time.Minute), archive))
 }
 
 // importAgent gives the node the agent's image, which takes seconds, and returns
 // the image's name.
 func importAgent(t *testing.T, n *node.Node) string {
 	t.Helper()
-	must(t, n.Import(within(t, 2*time.Minute), os.Getenv(archiveEnv)))
-	return os.Getenv(imageEnv)
+	must(t, n.Import(within(t, 2*time.Minute), agentArchive()))
+	return agentImage
 }
 
 // startNode starts a node that ends with the test. change may be nil. Only one is
 // there at a time: tests that call this do not run in parallel, their subtests may.
 func startNode(t *testing.T, change func(*node.Options)) *node.Node {
 	t.Helper()
-	images, err := filepath.Glob(filepath.Join(os.Getenv(imagesEnv), "*.tar"))
+	images, err := filepath.Glob(installed("test-images", "*.tar"))
 	must(t, err)
-	o := node.Options{Dir: t.TempDir(), Assets: os.Getenv(assetsEnv), Runtimes: os.Getenv(runtimeEnv), Runc: os.Getenv(runcEnv), Debs: os.Getenv(debsEnv), Images: images}
+	o := node.Options{
+		Dir: t.TempDir(), Assets: installed("kubernetes"), Runtimes: installed("runtimes"),
+		Runc: installed("runc"), Debs: installed("cni"), Images: images,
+	}
 	if change != nil {
 		change(&o)
 	}

@@ -193,7 +193,7 @@ func sshAcceptsAMountedKey(t *testing.T, w *cowWorld) {
 	must(t, err)
 	asRoot := func(name string, runAsUser *int64) *corev1.Pod {
 		p := pooled(t, name, func(r *client.Runtime) {
-			r.Image, r.Command = os.Getenv(imageEnv), []string{"sh", "-c", "trap exit TERM; sleep infinity & wait"}
+			r.Image, r.Command = agentImage, []string{"sh", "-c", "trap exit TERM; sleep infinity & wait"}
 		})
 		p.Spec.SecurityContext, p.Spec.Containers[0].SecurityContext = nil, &corev1.SecurityContext{RunAsUser: runAsUser}
 		return p

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -109,7 +108,7 @@ func (w *world) deleteTemporaryWorkspaces(t *testing.T) {
 // kubectl runs it with an input, against the cluster.
 func (w *world) kubectl(t *testing.T, input string, args ...string) (string, error) {
 	t.Helper()
-	cmd := exec.CommandContext(within(t, 5*time.Minute), filepath.Join(os.Getenv(assetsEnv), "kubectl"), args...)
+	cmd := exec.CommandContext(within(t, 5*time.Minute), installed("kubernetes", "kubectl"), args...)
 	cmd.Env, cmd.Stdin = append(os.Environ(), "KUBECONFIG="+w.Kubeconfig()), strings.NewReader(input)
 	out, err := cmd.CombinedOutput()
 	return string(out), err

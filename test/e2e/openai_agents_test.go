@@ -1,15 +1,14 @@
 package e2e_test
 
 import (
-	"os"
 	"testing"
-)
 
-const openAIAgentsEnv = "NODE_MOUNTS_OPENAI_AGENTS" // directory: the package openai-agents and its dependencies
+	"github.com/datalayer/node-mounts/test/assets"
+)
 
 //soak:only sandboxes
 func TestOpenAIsAgentsKeepNewerFiles(t *testing.T) {
 	w := newSDKWorld(t)
-	w.service.env = append(w.service.env, "PYTHONPATH="+os.Getenv(openAIAgentsEnv))
+	w.service.env = append(w.service.env, "PYTHONPATH="+assets.Path(t, "openai-agents"))
 	w.pytestInNewPool(t, "assistants", "", "test_openai_agents.py")
 }

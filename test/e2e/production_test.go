@@ -24,7 +24,7 @@ func (r reader) goToProduction(t *testing.T, bucket *bucketStore) {
 	commands := strings.Join(commandBlocks(t, "docs/operations/production.md", ""), "")
 	r.env = slices.Concat(r.env, []string{"TAG=v1", "STORE_URL=" + bucket.front.URL("production"), "COMMANDS=" + commands})
 	r.do(t, adaptProductionValues+reserveDisk)
-	out := r.do(t, withDocker+`bash -euc "$COMMANDS"`)
+	out := r.do(t, withDocker(t)+`bash -euc "$COMMANDS"`)
 	bucket.wantNoCredentialIn(t, "the checklist's output", out)
 	wantMatch(t, out, `with the winner promoted: \d+ passed$`)
 }

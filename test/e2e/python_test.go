@@ -10,9 +10,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
 
-// venvEnv is a new Python environment with the wheel, JupyterHub and agent-sandbox's SDK.
-const venvEnv = "NODE_MOUNTS_VENV"
-
 const pythonPage = "docs/guides/python.md"
 
 // ordinaryUser may use the page's policy for the Pod "own".
@@ -39,7 +36,7 @@ func followPythonGuide(t *testing.T, w *world) {
 	examples := codeBlocks(t, pythonPage, "python")
 	for i, want := range []string{"installed\nagent\nkeys\n", "mounted work\n"} {
 		example := strings.ReplaceAll(examples[i], `create_sandbox("assistants"`, `create_sandbox("ada-applications"`)
-		if out, err := service.run(t, `"$`+venvEnv+`/bin/python" -`, example); err != nil || !strings.Contains(out, want) {
+		if out, err := service.run(t, `"$VENV/bin/python" -`, example); err != nil || !strings.Contains(out, want) {
 			t.Fatalf("example %d: %v\n%s", i+1, err, out)
 		}
 	}
@@ -47,7 +44,7 @@ func followPythonGuide(t *testing.T, w *world) {
 
 	r.do(t, ordinaryUser)
 	p := w.run(t, pooled(t, "own", nil))
-	r.saveKubeconfig(t, "assistants", "user").do(t, `"$`+venvEnv+`/bin/python" "$REPOSITORY/test/e2e/testdata/ordinary_user.py"`)
+	r.saveKubeconfig(t, "assistants", "user").do(t, `"$VENV/bin/python" "$REPOSITORY/test/e2e/testdata/ordinary_user.py"`)
 	w.remove(t, p)
 }
 

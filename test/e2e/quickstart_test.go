@@ -10,13 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 )
-
-// codingAgentEnv is the directory that tools/coding-agent-assets fills.
-const codingAgentEnv = "NODE_MOUNTS_CODING_AGENT"
 
 // offlineClone copies the repository, and edits the example for a cluster without the internet. A local server stands in
 // for github.com, so the chart has to allow and trust it, and another for the model. No command is replaced.
@@ -33,15 +31,19 @@ kubectl create configmap git-ca -n node-mounts-system --from-file=ca.crt="$GIT_S
 echo "kinds: {git: {caConfigMap: git-ca, allow: ['$GIT_SERVER']}}" >>values.yaml
 `
 
-// withDocker, followed by a command, runs it with the engine that `make e2e` has built the images on.
-const withDocker = `tools/with-docker "$(dpkg --print-architecture)" "$` + cacheEnv + `" `
+// withDocker, followed by a command, runs it with an engine that has the layers of our images.
+func withDocker(t *testing.T) string {
+	t.Helper()
+	assets.Path(t, "docker-layers")
+	return `tools/with-docker "$(dpkg --print-architecture)" `
+}
 
 // newQuickstartReader returns a reader with a clone and a registry. The nodes get only the image python:3.11, whose pip
 // installs from a directory of wheels. agent-sandbox's manifests come from its source.
 func newQuickstartReader(t *testing.T, nodes ...*node.Node) reader {
-	assets := os.Getenv(codingAgentEnv)
+	downloads := assets.Path(t, "coding-agent")
 	for _, n := range nodes {
-		must(t, n.Import(within(t, 5*time.Minute), assets+"/python.tar"))
+		importImage(t, n, downloads+"/python.tar")
 	}
 	startRegistries(t)
 	for _, worker := range nodes[1:] {
@@ -50,7 +52,7 @@ func newQuickstartReader(t *testing.T, nodes ...*node.Node) reader {
 
 	root := t.TempDir()
 	repo := gitserver.NewRepository(t, root, "jpvanhal/inflection.git")
-	repo.Git("--work-tree="+assets+"/repository", "add", "--all")
+	repo.Git("--work-tree="+downloads+"/repository", "add", "--all")
 	// The source release lacks the repository's .gitignore.
 	must(t, os.WriteFile(root+"/.gitignore", []byte("*.egg-info/\n__pycache__/\n"), 0o644))
 	repo.Git("--work-tree="+root, "add", root+"/.gitignore")
@@ -89,7 +91,7 @@ func commandsWith(t *testing.T, page, text string) string {
 // quickstartCommand is the page's command for an existing cluster.
 func quickstartCommand(t *testing.T) string {
 	t.Helper()
-	return withDocker + agentSandboxCommands(t, "make quickstart KUBE_CONTEXT")
+	return withDocker(t) + agentSandboxCommands(t, "make quickstart KUBE_CONTEXT")
 }
 
 // quickstart checks that the command prints what the README shows and leaves the kubeconfig alone. It returns the output.

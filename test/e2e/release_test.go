@@ -12,11 +12,9 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
-
-// distEnv is the output of `make release`. `make test-release` sets it, and also puts Helm and crane in PATH.
-const distEnv = "NODE_MOUNTS_DIST"
 
 // releaseUser has a shell, a cluster and the files of a release.
 type releaseUser struct {
@@ -68,15 +66,22 @@ func mirrorGHCR(t *testing.T, n *node.Node) {
 
 func newReleaseUser(t *testing.T, kubeconfig string) releaseUser {
 	t.Helper()
-	dist := os.Getenv(distEnv)
+	dist, err := filepath.Abs("../../dist")
+	must(t, err)
 	charts, err := filepath.Glob(filepath.Join(dist, "node-mounts-*.tgz"))
 	if err != nil || len(charts) != 1 {
-		t.Fatalf("no chart in %s=%q: run `make release`, then `make test-release`", distEnv, dist)
+		t.Fatalf("no chart in %s: run `make release` first", dist)
 	}
 	tools, err := filepath.Abs("../../tools")
 	must(t, err)
 	u := releaseUser{dir: t.TempDir(), version: strings.TrimSuffix(strings.TrimPrefix(filepath.Base(charts[0]), "node-mounts-"), ".tgz")}
 	u.env = append(os.Environ(), "HOME="+u.dir, "KUBECONFIG="+kubeconfig, "DIST="+dist, "TOOLS="+tools, "VERSION="+u.version)
+	// With the new HOME, tools/emulate would not find its asset.
+	assets.Path(t, "qemu-user")
+	cache, err := os.UserCacheDir()
+	must(t, err)
+	u.env = append(u.env, "XDG_CACHE_HOME="+cache, "HELM_CACHE_HOME="+u.dir+"/.cache/helm",
+		"PATH="+assets.Path(t, "release-tools", "bin")+":"+installed("helm", "bin")+":"+os.Getenv("PATH"))
 	return u
 }
 
@@ -159,7 +164,7 @@ func (u releaseUser) pull(t *testing.T, repository, arch string) (dir, inImage s
 	dir = repository + "-" + arch
 	image := publicRegistryHost + "/datalayer/" + repository + `:"$VERSION"`
 	u.run(t, "mkdir "+dir+"; crane export --platform linux/"+arch+" "+image+" - | tar -xC "+dir)
-	return dir, `"$TOOLS/emulate" ` + arch + ` "$` + cacheEnv + `" chroot ` + dir + " "
+	return dir, `"$TOOLS/emulate" ` + arch + " chroot " + dir + " "
 }
 
 func (u releaseUser) startsPrograms(t *testing.T, arch, machine string) {

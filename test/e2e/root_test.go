@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -20,8 +21,6 @@ const (
 	// releasedRootImage is the name that examples/root has for it.
 	releasedRootImage = "ghcr.io/datalayer/node-mounts-root:0.1.0"
 
-	rootArchiveEnv = "NODE_MOUNTS_ROOT_ARCHIVE" // file: the root image
-	rootAssetsEnv  = "NODE_MOUNTS_ROOT_ASSETS"  // directory: the images of tools/root-assets
 	// rootRegistry replaces docker.io/library, which test nodes cannot reach.
 	rootRegistry = publicRegistryHost + "/library"
 )
@@ -58,8 +57,8 @@ func newRootWorld(t *testing.T) rootWorld {
 
 func importRootImage(t *testing.T, n *node.Node) {
 	t.Helper()
-	must(t, n.Import(within(t, 2*time.Minute), os.Getenv(rootArchiveEnv)))
-	repository, version, _ := strings.Cut(os.Getenv(imageEnv), ":")
+	must(t, n.Import(within(t, 2*time.Minute), rootArchive()))
+	repository, version, _ := strings.Cut(agentImage, ":")
 	tag(t, n, repository+"-root:"+version, releasedRootImage)
 }
 
@@ -141,9 +140,9 @@ func pushTinyImage(t *testing.T) {
 func pushAssets(t *testing.T) {
 	t.Helper()
 	for _, name := range []string{"debian", "musl", "testbed", "packages"} {
-		layer, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), name+".tar"))
+		layer, err := os.ReadFile(assets.Path(t, "root-images", name+".tar"))
 		must(t, err)
-		config, err := os.ReadFile(filepath.Join(os.Getenv(rootAssetsEnv), name+".json"))
+		config, err := os.ReadFile(assets.Path(t, "root-images", name+".json"))
 		must(t, err)
 		pushLayers(t, "library/"+name, "v1", string(config), layer)
 	}

@@ -25,7 +25,7 @@ import (
 // sandboxes are the manifests of kubernetes-sigs/agent-sandbox, its definitions first.
 func sandboxes(t *testing.T) []string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(os.Getenv(imagesEnv), "agent-sandbox/*.yaml"))
+	files, err := filepath.Glob(installed("test-images", "agent-sandbox/*.yaml"))
 	must(t, err)
 	definition := func(file string) int {
 		return map[bool]int{true: 0, false: 1}[strings.Contains(filepath.Base(file), "agents.x-k8s.io_")]
@@ -160,7 +160,7 @@ func TestMountsFollowASandboxClaim(t *testing.T) {
 	w.install(t, append(bucket.values(), "profile=sandboxes", guardClaims)...)
 	w.wantStoreVerified(t, w.Name(), "workspaces:")
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
-	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
+	tag(t, w.Node, agentImage, releasedImage)
 	w.offerGVisor(t)
 	w.agentSandbox(t)
 	ada, grace := guideUser{w, "ada", ""}, guideUser{w, "grace", gvisor}

@@ -7,18 +7,15 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/node"
 )
-
-// sdkPackagesEnv is a directory with the packages of testdata/sdk/packages.txt, in lib/ and as lib.tar.
-const sdkPackagesEnv = "NODE_MOUNTS_SDK_PACKAGES"
 
 // plainPool is what a user has without Node Mounts: sandboxd's own image, with no init container. It takes a node selector.
 const plainPool = `
@@ -107,13 +104,14 @@ node, and which has no volume to attach and no files. Times are medians in milli
 // measureSDK runs a program of testdata/sdk on two nodes, and decodes its output into result.
 func measureSDK(t *testing.T, program string, result any) {
 	t.Helper()
+	packages := assets.Path(t, "sdk-packages")
 	w := newSDKWorld(t)
 	second := w.addNode(t)
 	provision(t, w.Node)
 	guideUser{w: w.world}.kubectl(t, fmt.Sprintf(plainPool, selectNode(w.Node)), "apply", "-f", "-")
 	w.startPool(t, "assistants", selectNode(w.Node))
 	w.startPool(t, "assistants-elsewhere", selectNode(second.Node))
-	w.service.env = append(w.service.env, "BENCHMARK_URL="+w.serveBenchmark(t))
+	w.service.env = append(w.service.env, "BENCHMARK_URL="+w.serveBenchmark(t, packages), "SDK_PACKAGES="+packages)
 
 	out := w.python(t, "assistants", program)
 	if err := json.Unmarshal([]byte(out), result); err != nil {
@@ -122,7 +120,7 @@ func measureSDK(t *testing.T, program string, result any) {
 }
 
 // serveBenchmark serves the bucket's traffic so far to the benchmark, and the packages to its sandboxes. It returns the URL.
-func (w sdkWorld) serveBenchmark(t *testing.T) string {
+func (w sdkWorld) serveBenchmark(t *testing.T, packages string) string {
 	t.Helper()
 	routes := http.NewServeMux()
 	routes.HandleFunc("/traffic", func(response http.ResponseWriter, _ *http.Request) {
@@ -131,7 +129,7 @@ func (w sdkWorld) serveBenchmark(t *testing.T) string {
 		_ = json.NewEncoder(response).Encode(traffic) // the client reports a broken response
 	})
 	routes.HandleFunc("/lib.tar", func(response http.ResponseWriter, r *http.Request) {
-		http.ServeFile(response, r, filepath.Join(os.Getenv(sdkPackagesEnv), "lib.tar"))
+		http.ServeFile(response, r, filepath.Join(packages, "lib.tar"))
 	})
 	listener, err := net.Listen("tcp", node.LabAddress+":0")
 	must(t, err)

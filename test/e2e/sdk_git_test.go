@@ -6,8 +6,8 @@ import (
 	"os"
 	"slices"
 	"testing"
-	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
@@ -30,7 +30,7 @@ func (w sdkWorld) testGitPage(t *testing.T) {
 	must(t, os.WriteFile(ca, slices.Concat(server.CA(), hostile.CA()), 0o644))
 	w.admin.do(t, "kubectl create configmap git-ca -n "+system+" --from-file="+ca)
 	w.upgrade(t, "kinds.git.caConfigMap=git-ca", "kinds.git.allow={"+server.ListenAddr.String()+"}")
-	must(t, w.Import(within(t, 5*time.Minute), os.Getenv(codingAgentEnv)+"/python.tar"))
+	importImage(t, w.Node, assets.Path(t, "coding-agent", "python.tar"))
 	w.service.env = slices.Concat(w.service.env, []string{
 		"GIT_ROOT=" + root, "GIT_SSL_CAINFO=" + ca, "GIT_TOKEN=" + server.Password,
 		"GIT_SERVER=" + server.ListenAddr.String(), "HOSTILE_SERVER=" + hostile.ListenAddr.String(),

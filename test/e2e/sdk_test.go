@@ -5,11 +5,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -17,7 +17,7 @@ const sdkPage = "docs/guides/sandbox-sdk.md"
 
 func importSandboxd(t *testing.T, n *node.Node) {
 	t.Helper()
-	must(t, n.Import(within(t, 5*time.Minute), filepath.Join(os.Getenv(imagesEnv), "optional/sandboxd.tar")))
+	importImage(t, n, assets.Path(t, "sandboxd", "image.tar"))
 }
 
 // sdkWorld has the policy and the service account of examples/coding-agent, and its store in a bucket with a cloud's
@@ -39,7 +39,7 @@ func newSDKWorld(t *testing.T) sdkWorld {
 	w.bucket.setSecret(t, w.world, w.bucket.server.Secret())
 	w.install(t, append(w.bucket.values(), "profile=sandboxes", guardClaims)...)
 	importSandboxd(t, w.Node)
-	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
+	tag(t, w.Node, agentImage, releasedImage)
 	w.offerGVisor(t)
 	w.agentSandbox(t)
 	w.admin = reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig(), timeout: 30 * time.Minute, env: []string{
@@ -58,7 +58,7 @@ kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY
 func (w sdkWorld) addNode(t *testing.T) *world {
 	t.Helper()
 	second := w.join(t)
-	tag(t, second.Node, os.Getenv(imageEnv), releasedImage)
+	tag(t, second.Node, agentImage, releasedImage)
 	importSandboxd(t, second.Node)
 	return second
 }
@@ -89,7 +89,7 @@ func (w sdkWorld) startPoolOf(t *testing.T, image, name, setting string) {
 // python runs a program of testdata/sdk as the service.
 func (w sdkWorld) python(t *testing.T, pool, args string) string {
 	t.Helper()
-	return w.service.do(t, `cd "$REPOSITORY/test/e2e/testdata/sdk"; POOL=`+pool+` "$`+venvEnv+`/bin/python" `+args)
+	return w.service.do(t, `cd "$REPOSITORY/test/e2e/testdata/sdk"; POOL=`+pool+` "$VENV/bin/python" `+args)
 }
 
 // pytest runs tests of testdata/sdk.

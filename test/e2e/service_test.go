@@ -1,17 +1,13 @@
 package e2e_test
 
 import (
-	"os"
 	"testing"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-const (
-	servicePage = "docs/guides/service.md"
-	// playwrightEnv is the directory of the Python packages that drive the browser.
-	playwrightEnv = "NODE_MOUNTS_PLAYWRIGHT"
-)
+const servicePage = "docs/guides/service.md"
 
 // allowSIGKILL lets `kubectl exec` kill a replica. The kernel discards that signal for a container's process 1.
 const allowSIGKILL = `kubectl -n coding-agent patch deployment conversations -p '{"spec": {"template": {"spec": {"shareProcessNamespace": true}}}}'`
@@ -21,16 +17,17 @@ const allowSIGKILL = `kubectl -n coding-agent patch deployment conversations -p 
 //
 //soak:only sandboxes
 func TestTheExampleServiceKeepsEveryTurn(t *testing.T) {
+	assets.Path(t, "chromium")
 	w := newSDKWorld(t)
 	second := w.addNode(t)
 	startRegistries(t)
 	forwardRegistry(t, second.Node, publicRegistryHost)
 
 	w.admin.env = append(w.admin.env, "REGISTRY="+publicRegistryHost+"/team", "COMMANDS="+
-		`docker load --input "$`+codingAgentEnv+`/python.tar"`+"\n"+commandsWith(t, servicePage, "docker build"))
-	w.admin.do(t, `cd "$REPOSITORY"; `+withDocker+`bash -euc "$COMMANDS"`)
+		`docker load --input "`+assets.Path(t, "coding-agent", "python.tar")+`"`+"\n"+commandsWith(t, servicePage, "docker build"))
+	w.admin.do(t, `cd "$REPOSITORY"; `+withDocker(t)+`bash -euc "$COMMANDS"`)
 	w.admin.do(t, allowSIGKILL)
-	w.service.env = append(w.service.env, "LAB_ADDRESS="+node.LabAddress, "PYTHONPATH="+os.Getenv(playwrightEnv),
+	w.service.env = append(w.service.env, "LAB_ADDRESS="+node.LabAddress, "PYTHONPATH="+assets.Path(t, "playwright"),
 		"PORT_FORWARD="+commandsWith(t, servicePage, "port-forward"), "SCREENSHOT=../../../../bin/service.png")
 
 	for _, c := range []struct{ pool, setting, tests string }{

@@ -193,7 +193,7 @@ func leakKeepsPod(t *testing.T, n *node.Node) {
 func podReachesAPI(t *testing.T, n *node.Node) {
 	pod := sandbox("api")
 	// The prebuilt kubectl needs glibc's dynamic loader, which the sandbox's image lacks.
-	pod.Spec.Containers[0].Image = os.Getenv(imageEnv)
+	pod.Spec.Containers[0].Image = agentImage
 	pod.Spec.Volumes = append(pod.Spec.Volumes, corev1.Volume{Name: "kubectl", VolumeSource: corev1.VolumeSource{
 		HostPath: &corev1.HostPathVolumeSource{Path: filepath.Dir(node.Kubectl)},
 	}})

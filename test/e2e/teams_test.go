@@ -19,7 +19,7 @@ import (
 // followTeamsGuide runs all commands of "Several teams", on a node that has a relay, and checks its claims
 // between the sections.
 func followTeamsGuide(t *testing.T, l *laptop) {
-	tag(t, l.Node, os.Getenv(imageEnv), releasedImage)
+	tag(t, l.Node, agentImage, releasedImage)
 	tag(t, l.Node, sandboxImage, "docker.io/library/busybox:1.37")
 	r := reader{dir: t.TempDir(), kubeconfig: l.Kubeconfig()}
 	follow := func(section string, patterns ...string) {

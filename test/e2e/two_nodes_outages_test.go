@@ -118,7 +118,7 @@ func upgradeWithANodeDown(t *testing.T, c twoNodes) {
 	mounts := w.insideOnce(t, p, "ada")
 	before := w.pods(t, system, "app.kubernetes.io/component in (agent, controller, workspaces)", "spec.nodeName="+w.Name())
 
-	tag(t, w.Node, os.Getenv(imageEnv), "example.org/node-mounts:next")
+	tag(t, w.Node, agentImage, "example.org/node-mounts:next")
 	w.mustHelm(t, upgradeArgs("image.repository=example.org/node-mounts,image.tag=next")...) // --wait would wait for the lost node
 	for _, old := range before {
 		must(t, w.WaitDeleted(within(t, time.Minute), system, old.Name))

@@ -111,8 +111,6 @@ func (c *twoNodes) replaceVolume(t *testing.T, bucket *bucketStore) {
 
 // startTwoNodes installs nothing.
 func startTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
-	program, _, err := s3test.Build(t.TempDir())
-	must(t, err)
 	w := withGitServer(t, newWorld(t, setup{bare: true, workers: true, node: func(o *node.Options) {
 		limitSystemPriorities(t)(o)
 		maps.Copy(o.BindMounts, bindMounts)
@@ -120,7 +118,7 @@ func startTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 	c := twoNodes{first: w, second: &cowWorld{world: w.join(t)}}
 	w.offerGVisor(t)
 	port := ports.Reserve(t)
-	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
+	c.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	c.values = append(w.gitValues(), "controller.enabled=true", "copyOnWrite.enabled=true", "kinds.git.enabled=true", "credentials=true", "kinds.bucket.enabled=true",
 		"kinds.bucket.endpointURL="+c.s3.Endpoint, "kinds.bucket.region="+c.s3.Region, "kinds.bucket.ports={"+port+"}")
 	return c

@@ -43,14 +43,14 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	c.storeWork(t, pods[0], "by-previous")
 
 	upgrade := append(upgradeArgs(), testNodeValues()...)
-	c.changeVersion(t, pods, os.Getenv(imageEnv), upgrade...)
+	c.changeVersion(t, pods, agentImage, upgrade...)
 	c.wantWork(t, pods[1], "by-previous")
 	c.storeWork(t, pods[1], "by-current")
 
 	c.changeVersion(t, pods, previousImage, "rollback", helmRelease, "1")
 	c.wantWork(t, pods[0], "by-current")
 
-	c.changeVersion(t, pods, os.Getenv(imageEnv), upgrade...)
+	c.changeVersion(t, pods, agentImage, upgrade...)
 	for _, p := range pods {
 		c.finish(t, p)
 	}
@@ -78,8 +78,6 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 	if previous == "" {
 		t.Fatal("run `make soak-upgrade`, which builds the previous version and sets " + previousEnv)
 	}
-	program, _, err := s3test.Build(t.TempDir())
-	must(t, err)
 	w := withGitServer(t, newWorld(t, setup{bare: true, workers: true}))
 	c := &upgradeWorld{twoNodes: twoNodes{first: w, second: &cowWorld{world: w.join(t)}}}
 	c.user = reader{kubeconfig: w.Kubeconfig(), env: []string{"PATH=" + previous + ":" + os.Getenv("PATH")}}
@@ -89,7 +87,7 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 		must(t, n.Import(within(t, 2*time.Minute), previous+"/image.tar"))
 	}
 	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
-	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
+	c.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
 	c.laptop = &laptop{world: w.world, relay: net.JoinHostPort(w.Address(), relayPort), commands: previous}
 	c.createSources(t)
 

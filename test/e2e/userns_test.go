@@ -63,11 +63,9 @@ func userNamespacesSurviveAReboot(t *testing.T, w *usernsWorld) {
 
 // newUsernsWorld installs the release with the controller and the relay.
 func newUsernsWorld(t *testing.T) *usernsWorld {
-	program, _, err := s3test.Build(t.TempDir())
-	must(t, err)
 	w := &usernsWorld{holderWorld: &holderWorld{cowWorld: newBareCowWorld(t, nil)}}
 	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
-	w.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
+	w.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
 	w.laptop = &laptop{world: w.world, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), relayPort)}
 	must(t, os.Mkdir(w.laptop.dir, 0o755))
 	must(t, os.WriteFile(filepath.Join(w.laptop.dir, "chapter"), []byte("one\n"), 0o644))
@@ -95,7 +93,7 @@ func (w *usernsWorld) runPods(t *testing.T) {
 	// The user's Pod has the template's init containers, so its tree is published before its container starts.
 	w.user = w.create(t, pooled(t, "user", func(r *client.Runtime) {
 		withPullSecret(r)
-		r.UserNamespace, r.SkipWait, r.NodeMountsImage, r.Links = true, false, os.Getenv(imageEnv), true
+		r.UserNamespace, r.SkipWait, r.NodeMountsImage, r.Links = true, false, agentImage, true
 		r.AllowMetadataAccess, r.BlockerImage = false, sandboxImage
 	}))
 	root := pooled(t, "root", func(r *client.Runtime) { withPullSecret(r); r.UserNamespace = true })

@@ -61,7 +61,7 @@ type verdict struct {
 
 // verify runs the command as a pipeline does.
 func (w *world) judge(ctx context.Context, args ...string) (verdict, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(os.Getenv(commandsEnv), "node-mounts"), append([]string{"verify", "-o", "json"}, args...)...)
+	cmd := exec.CommandContext(ctx, filepath.Join(imageCommands(), "node-mounts"), append([]string{"verify", "-o", "json"}, args...)...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+w.Kubeconfig())
 	var problems strings.Builder
 	cmd.Stderr = &problems

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 )
@@ -36,7 +36,7 @@ console.log("node ready")
 //soak:only filesystems
 func TestFileWatchersInAPodSeeTheLaptopsChanges(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
-	must(t, w.Import(within(t, 5*time.Minute), os.Getenv("NODE_MOUNTS_WATCHERS")))
+	importImage(t, w.Node, assets.Path(t, "jupyter-watchers", "image.tar"))
 	port := ports.Reserve(t)
 	l := &laptop{world: w, relay: net.JoinHostPort(w.Address(), port)}
 	w.install(t, "profile=", "controller.replicas=1", "credentials=true", "kinds.bridge.enabled=true", "relay.deploy=true", "relay.stateSize=",

@@ -19,6 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -389,7 +390,7 @@ func (k task) outgrow(t *testing.T) {
 
 // pythonPackages returns bind mounts for the client and for its dependencies.
 func pythonPackages(t *testing.T) map[string]string {
-	found, err := filepath.Glob(os.Getenv(venvEnv) + "/lib/*/site-packages")
+	found, err := filepath.Glob(assets.Path(t, "python-client") + "/lib/*/site-packages")
 	must(t, err)
 	dependencies, err := os.ReadFile(found[0] + "/dependencies.pth")
 	must(t, err)

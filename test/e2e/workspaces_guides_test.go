@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -83,7 +82,7 @@ home = Workspace("agent", "ada", size="64Mi")
 // python runs statements after servicePrelude, and returns what they print.
 func (s service) python(t *testing.T, statements string) string {
 	t.Helper()
-	out, err := s.run(t, `"$`+venvEnv+`/bin/python" -W error::UserWarning -`, servicePrelude+statements)
+	out, err := s.run(t, `"$VENV/bin/python" -W error::UserWarning -`, servicePrelude+statements)
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", statements, err, out)
 	}
@@ -96,7 +95,7 @@ func (c twoNodes) newService(t *testing.T) service {
 	if _, err := r.run(t, "kubectl get namespace assistants", ""); err != nil {
 		for _, w := range []*cowWorld{c.first, c.second} {
 			tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
-			tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
+			tag(t, w.Node, agentImage, releasedImage)
 		}
 		c.first.agentSandbox(t)
 		r.follow(t, pythonPage, "2. Give your service its rights")

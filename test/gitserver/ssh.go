@@ -13,11 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/ports"
 )
-
-// SSHDEnvVar is the environment variable that overrides the path of sshd.
-const SSHDEnvVar = "NODE_MOUNTS_SSHD"
 
 // SSH is an sshd that serves repositories to the users "git" and "gitea".
 type SSH struct {
@@ -163,26 +161,13 @@ func (s *SSH) OtherKnownHosts(t testing.TB) []byte {
 	return fmt.Appendf(nil, "[%s]:%d %s", s.address.Addr(), s.address.Port(), read(t, dir+"/k.pub"))
 }
 
-// sshd is the program: named by the environment, of the system, or unpacked beside
-// it by tools/debs.
+// sshd returns the system's program, or else an unpacked one.
 func sshd(t testing.TB) string {
 	t.Helper()
-	if p := os.Getenv(SSHDEnvVar); p != "" {
-		return p
-	}
 	if _, err := os.Stat("/usr/sbin/sshd"); err == nil {
 		return "/usr/sbin/sshd"
 	}
-	cache, err := os.UserCacheDir()
-	must(t, err)
-	project, err := module()
-	must(t, err)
-	dir := filepath.Join(cache, "node-mounts", "debs-sshd")
-	out, err := exec.Command(filepath.Join(project, "tools", "debs"), dir, "openssh-server", "libwrap0", "libaudit1").CombinedOutput()
-	if err != nil {
-		t.Fatalf("no sshd: install openssh-server, or set %s: %v: %s", SSHDEnvVar, err, out)
-	}
-	return filepath.Join(dir, "usr/sbin/sshd")
+	return assets.Path(t, "sshd", "usr/sbin/sshd")
 }
 
 // libraries are the folders of libraries that were unpacked beside a program.
@@ -194,20 +179,6 @@ func libraries(program string) string {
 	found, _ := filepath.Glob(root + "/usr/lib/*-linux-gnu")
 	more, _ := filepath.Glob(root + "/lib/*-linux-gnu")
 	return strings.Join(append(found, more...), ":")
-}
-
-// module finds the project's folder.
-func module() (dir string, err error) {
-	if dir, err = os.Getwd(); err != nil {
-		return "", err
-	}
-	for dir != "/" {
-		if _, err := os.Stat(filepath.Join(dir, "tools", "debs")); err == nil {
-			return dir, nil
-		}
-		dir = filepath.Dir(dir)
-	}
-	return "", fmt.Errorf("tools/debs: %w", os.ErrNotExist)
 }
 
 func read(t testing.TB, name string) []byte {

@@ -9,13 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/vm"
-)
-
-// Where `make e2e` has put the kernels, and the server's programs.
-const (
-	kernelsEnv = "NODE_MOUNTS_KERNELS"
-	debsEnv    = "NODE_MOUNTS_NFS"
 )
 
 //soak:only mounts
@@ -35,16 +30,7 @@ func TestKernelWithoutModulesRejectsOnlyTheGrantsThatNeedThem(t *testing.T) {
 	t.Log(run(t, []string{roleBare}, files))
 }
 
-func folder(t testing.TB, env string) string {
-	t.Helper()
-	dir := os.Getenv(env)
-	if dir == "" {
-		t.Fatalf("%s is not set: run `make e2e`", env)
-	}
-	return dir
-}
-
-func kernel(t testing.TB) string { return filepath.Join(folder(t, kernelsEnv), "6.1") }
+func kernel(t testing.TB) string { return assets.Path(t, "kernels", "6.1") }
 
 // run boots a machine with this binary in these roles, and returns its output.
 func run(t testing.TB, roles []string, files map[string]string, modules ...string) string {
@@ -52,10 +38,11 @@ func run(t testing.TB, roles []string, files map[string]string, modules ...strin
 	self, err := os.Executable()
 	must(t, err)
 	files["/bin/nfs.test"] = self
+	kernelDir := kernel(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	got, err := vm.Machine{
-		Kernel: kernel(t), Modules: modules, Files: files,
+		Kernel: kernelDir, Modules: modules, Files: files,
 		Command: append([]string{"/bin/nfs.test"}, roles...), MemoryMiB: 1024,
 	}.Run(ctx)
 	must(t, err)
@@ -68,7 +55,7 @@ func run(t testing.TB, roles []string, files map[string]string, modules ...strin
 // server are the files of an NFS server for the machine, by their path there.
 func server(t testing.TB) map[string]string {
 	t.Helper()
-	debs, etc := folder(t, debsEnv), t.TempDir()
+	debs, etc := assets.Path(t, "nfs-server"), t.TempDir()
 	for name, text := range map[string]string{
 		"services": "nfs 2049/tcp\nsunrpc 111/tcp portmapper\n", "protocols": "tcp 6 TCP\nudp 17 UDP\n",
 		"netconfig": "tcp tpi_cots_ord v inet tcp - -\nudp tpi_clts v inet udp - -\n" +

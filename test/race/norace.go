@@ -2,6 +2,9 @@
 
 package race
 
+// Enabled reports whether the race detector is on.
+const Enabled = false
+
 // MemoryFactor is 1 without the race detector: limits are exact.
 const MemoryFactor = 1
 

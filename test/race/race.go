@@ -2,6 +2,9 @@
 
 package race
 
+// Enabled reports whether the race detector is on.
+const Enabled = true
+
 // MemoryFactor is the upper end of the range in https://go.dev/doc/articles/race_detector#Runtime_Overheads.
 const MemoryFactor = 10
 

@@ -1,8 +1,5 @@
 // Package s3test runs test/s3server, a real S3 server whose sessions end after
-// seconds, and builds the program that serves a bucket as a filesystem.
-//
-// Both are separate modules, so they are built as executables. NODE_MOUNTS_S3SERVER and NODE_MOUNTS_S3 can name
-// prebuilt executables instead.
+// seconds.
 package s3test
 
 import (
@@ -17,48 +14,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
-	"sync"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/assets"
 )
-
-// Build makes the two programs in dir, and returns their paths.
-func Build(dir string) (server, program string, err error) {
-	server, program = os.Getenv("NODE_MOUNTS_S3SERVER"), os.Getenv("NODE_MOUNTS_S3")
-	var group sync.WaitGroup
-	var errs [2]error
-	for i, b := range []struct {
-		path   *string
-		module string
-	}{{&server, "test/s3server"}, {&program, "runners/s3"}} {
-		if *b.path != "" {
-			continue
-		}
-		*b.path = filepath.Join(dir, filepath.Base(b.module))
-		group.Go(func() {
-			build := exec.Command("go", "build", "-C", filepath.Join(root(), b.module), "-ldflags", "-s -w", "-o", *b.path, ".")
-			build.Env = append(os.Environ(), "CGO_ENABLED=0")
-			if out, err := build.CombinedOutput(); err != nil {
-				errs[i] = fmt.Errorf("build %s: %w\n%s", b.module, err, out)
-			}
-		})
-	}
-	group.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return "", "", err
-		}
-	}
-	return server, program, nil
-}
-
-func root() string {
-	_, file, _, _ := runtime.Caller(0)
-	return filepath.Join(filepath.Dir(file), "../..")
-}
 
 // Credentials are what a Secret of a bucket holds.
 type Credentials struct {
@@ -94,9 +56,9 @@ type Server struct {
 	t testing.TB
 }
 
-// Start runs the server's program until the test ends, with the buckets that are
+// Start runs the server until the test ends, with the buckets that are
 // named, empty.
-func Start(t testing.TB, program string, args []string, buckets ...string) *Server {
+func Start(t testing.TB, args []string, buckets ...string) *Server {
 	t.Helper()
 	s := &Server{t: t, Dir: t.TempDir()}
 	for _, b := range buckets {
@@ -104,7 +66,7 @@ func Start(t testing.TB, program string, args []string, buckets ...string) *Serv
 			t.Fatal(err)
 		}
 	}
-	cmd := exec.Command(program, append([]string{"--dir", s.Dir}, args...)...)
+	cmd := exec.Command(assets.Path(t, "s3server", "bin/s3server"), append([]string{"--dir", s.Dir}, args...)...)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {

@@ -9,11 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
-// StartFakeGCS starts fake-gcs-server, which NODE_MOUNTS_FAKE_GCS names. It needs no credentials.
+// StartFakeGCS starts fake-gcs-server. It needs no credentials.
 func StartFakeGCS(t testing.TB) *Server {
 	t.Helper()
 	port := ports.Reserve(t)
@@ -23,7 +24,7 @@ func StartFakeGCS(t testing.TB) *Server {
 			return fmt.Sprintf("gs://%s?endpoint=%s", path.Join(Bucket, prefix), endpoint)
 		},
 	}
-	start(t, command(t.TempDir(), program(t, "NODE_MOUNTS_FAKE_GCS", "stores"),
+	start(t, command(t.TempDir(), assets.Path(t, "fake-gcs-server", "bin/fake-gcs-server"),
 		"-scheme", "http", "-host", "127.0.0.1", "-port", port, "-backend", "memory", "-log-level", "error"))
 	await.Within(startTimeout).Every(pollInterval).NoError(t, "fake-gcs-server creates a bucket", func() error {
 		request, err := http.NewRequest(http.MethodPost, s.Endpoint+"/storage/v1/b", strings.NewReader(`{"name": "`+Bucket+`"}`))
@@ -34,7 +35,7 @@ func StartFakeGCS(t testing.TB) *Server {
 	return s
 }
 
-// StartAzurite starts Azurite's blob service, which NODE_MOUNTS_AZURITE names. It needs node in PATH.
+// StartAzurite starts Azurite's blob service.
 func StartAzurite(t testing.TB) *Server {
 	t.Helper()
 	const account = "acme"
@@ -49,7 +50,7 @@ func StartAzurite(t testing.TB) *Server {
 		},
 	}
 	// The SDK's version of the API is usually newer than Azurite.
-	azurite := command(t.TempDir(), program(t, "NODE_MOUNTS_AZURITE", "stores"),
+	azurite := command(t.TempDir(), assets.Path(t, "nodejs", "bin/node"), assets.Path(t, "azurite", "node_modules/.bin/azurite-blob"),
 		"--blobHost", "127.0.0.1", "--blobPort", port, "--inMemoryPersistence", "--silent", "--disableTelemetry", "--skipApiVersionCheck")
 	azurite.Env = append(azurite.Env, "AZURITE_ACCOUNTS="+account+":"+encodedKey)
 	start(t, azurite)

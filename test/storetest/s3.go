@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 )
@@ -41,13 +42,13 @@ func newS3(port string) *S3 {
 	}}
 }
 
-// StartMinIO starts the program that NODE_MOUNTS_MINIO names.
+// StartMinIO starts MinIO.
 func StartMinIO(t testing.TB) *S3 {
 	t.Helper()
 	port := ports.Reserve(t)
 	s := newS3(port)
 	dir := t.TempDir()
-	minio := command(dir, program(t, "NODE_MOUNTS_MINIO", "minio"), "server", "--address", "127.0.0.1:"+port, filepath.Join(dir, "data"))
+	minio := command(dir, assets.Path(t, "minio", "bin/minio"), "server", "--address", "127.0.0.1:"+port, filepath.Join(dir, "data"))
 	minio.Env = append(minio.Env, "MINIO_BROWSER=off", "MINIO_UPDATE=off",
 		"MINIO_ROOT_USER="+s.secret[keyIDKey], "MINIO_ROOT_PASSWORD="+s.secret[secretKeyKey])
 	start(t, minio)
@@ -55,8 +56,7 @@ func StartMinIO(t testing.TB) *S3 {
 	return s
 }
 
-// StartGarage starts Garage, which accepts a conditional write and ignores the condition, from the conda environment
-// that NODE_MOUNTS_STORES names.
+// StartGarage starts Garage, which accepts a conditional write and ignores the condition.
 func StartGarage(t testing.TB) *S3 {
 	t.Helper()
 	port := ports.Reserve(t)
@@ -74,7 +74,7 @@ rpc_secret = "%[3]s"
 s3_region = "%[4]s"
 api_bind_addr = "127.0.0.1:%[5]s"
 `, dir, ports.Reserve(t), strings.Repeat("3", 64), Region, port), 0o600))
-	garage := filepath.Join(program(t, "NODE_MOUNTS_STORES", "stores"), "bin", "garage")
+	garage := assets.Path(t, "garage", "bin/garage")
 	start(t, command(dir, garage, "--config", "garage.toml", "server"))
 
 	// The first commands fail until the server listens.

@@ -85,15 +85,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// program returns the path that the Makefile has put into an environment variable.
-func program(t testing.TB, variable, target string) string {
-	t.Helper()
-	if os.Getenv(variable) == "" {
-		t.Fatalf("%s is not set: see `make %s`", variable, target)
-	}
-	return os.Getenv(variable)
-}
-
 // command returns a command that keeps its files in dir, and dies with the test binary.
 func command(dir, program string, args ...string) *exec.Cmd {
 	c := exec.Command(program, args...)

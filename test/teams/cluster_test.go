@@ -37,6 +37,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -136,7 +137,7 @@ func (c *cluster) shell(t *testing.T, script, input string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "bash", "-euc", script)
 	cmd.Dir, cmd.Stdin = c.dir, strings.NewReader(input)
-	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.kubeconfig(t, user{}), "KUBECACHEDIR="+c.dir, "PATH="+os.Getenv("KUBEBUILDER_ASSETS")+":"+os.Getenv("PATH"))
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.kubeconfig(t, user{}), "KUBECACHEDIR="+c.dir, "PATH="+assets.Path(t, "kubernetes")+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", script, err, out)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/hostinfo"
 	"github.com/datalayer/node-mounts/internal/telemetry"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/vm"
 )
 
@@ -32,10 +33,11 @@ func factsOn(t *testing.T, kernel string) nodeview.Facts {
 	if err := os.Mkdir(filepath.Join(kubelet, "pods"), 0o750); err != nil {
 		t.Fatal(err)
 	}
+	kernelDir := assets.Path(t, "kernels", kernel)
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
 	got, err := vm.Machine{
-		Kernel:  filepath.Join(kernels(t), kernel),
+		Kernel:  kernelDir,
 		Files:   map[string]string{"/bin/guest": self, kubeletDir: kubelet},
 		Command: []string{"/bin/guest", "facts"},
 	}.Run(ctx)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"syscall"
@@ -17,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/vm"
 )
 
@@ -37,10 +37,11 @@ func TestMountsWorkWithSELinuxAndUnlabelledContainers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	kernelDir := assets.Path(t, "kernels", "6.1")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	got, err := vm.Machine{
-		Kernel: filepath.Join(kernels(t), "6.1"), Parameters: "security=selinux", MemoryMiB: 1024,
+		Kernel: kernelDir, Parameters: "security=selinux", MemoryMiB: 1024,
 		Files:   map[string]string{"/bin/vm.test": self, "/policy": "testdata/selinux.policy"},
 		Command: []string{"/bin/vm.test", roleLabelled},
 	}.Run(ctx)

@@ -13,11 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/vm"
 )
-
-// kernelsEnv is the folder that test/vm/kernels has filled.
-const kernelsEnv = "NODE_MOUNTS_KERNELS"
 
 func TestMain(m *testing.M) {
 	vm.Init()
@@ -63,15 +61,6 @@ func printEnvironment() {
 	fmt.Println("fuse", strings.Contains(string(filesystems), "fuse"), err)
 }
 
-func kernels(t *testing.T) string {
-	t.Helper()
-	dir := os.Getenv(kernelsEnv)
-	if dir == "" {
-		t.Fatalf("%s is not set: run `make e2e`", kernelsEnv)
-	}
-	return dir
-}
-
 //soak:only mounts
 func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	self, err := os.Executable()
@@ -85,10 +74,11 @@ func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(tree, "deep", "note"), []byte("carried"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+	kernelDir := assets.Path(t, "kernels", "5.10")
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	got, err := vm.Machine{
-		Kernel: filepath.Join(kernels(t), "5.10"), Modules: []string{"fuse"},
+		Kernel: kernelDir, Modules: []string{"fuse"},
 		Files:   map[string]string{"/bin/guest": self, "/srv": tree},
 		Command: []string{"/bin/guest", "environment"},
 	}.Run(ctx)
@@ -107,10 +97,11 @@ func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 
 //soak:only mounts
 func TestAMachineThatDoesNotBootIsAnErrorWithItsConsole(t *testing.T) {
+	kernelDir := assets.Path(t, "kernels", "5.10")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, err := vm.Machine{
-		Kernel: filepath.Join(kernels(t), "5.10"), Command: []string{"/bin/none"}, MemoryMiB: 16,
+		Kernel: kernelDir, Command: []string{"/bin/none"}, MemoryMiB: 16,
 	}.Run(ctx)
 	if err == nil {
 		t.Fatal("a machine without room for its kernel ran a command")
@@ -118,7 +109,7 @@ func TestAMachineThatDoesNotBootIsAnErrorWithItsConsole(t *testing.T) {
 	if _, err := (vm.Machine{Kernel: t.TempDir(), Command: []string{"x"}}).Run(ctx); err == nil {
 		t.Error("a machine without a kernel ran")
 	}
-	if _, err := (vm.Machine{Kernel: filepath.Join(kernels(t), "5.10"), Modules: []string{"none"}, Command: []string{"x"}}).Run(ctx); err == nil || !strings.Contains(err.Error(), "no module none") {
+	if _, err := (vm.Machine{Kernel: kernelDir, Modules: []string{"none"}, Command: []string{"x"}}).Run(ctx); err == nil || !strings.Contains(err.Error(), "no module none") {
 		t.Errorf("a module that is not there: %v", err)
 	}
 }

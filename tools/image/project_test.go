@@ -85,7 +85,7 @@ func TestUnpackedPackagesAreNotDownloadedAgain(t *testing.T) {
 		}
 	}
 	// Another list, or the same with what it depends on, is another request.
-	for _, args := range [][]string{{dir, "runc"}, {"-r", dir, "runc", "busybox-static"}} {
+	for _, args := range [][]string{{dir, "runc"}, {dir, "-r", "runc", "busybox-static"}} {
 		if out, err := tool(args...); err == nil {
 			t.Errorf("%v: was taken for what is there\n%s", args, out)
 		}

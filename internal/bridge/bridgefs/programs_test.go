@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/test/unpacked"
+	"github.com/datalayer/node-mounts/test/assets"
 )
 
 // shellIn is a shell that enters dir by itself. With Cmd.Dir, the chdir comes between vfork and exec, while a
@@ -70,7 +70,7 @@ func TestPythonImportsFromAFolder(t *testing.T) {
 	c.writeOnLaptop(t, "thesis.py", "import chapters.one\nprint(chapters.one.words)\n")
 	must(t, os.Mkdir(filepath.Join(c.laptop, "chapters"), 0o755))
 	c.writeOnLaptop(t, "chapters/one.py", "words = 100\n")
-	python := unpacked.Program("PYTHON", "python3")
+	python := assets.Shell(t, "python", "python3")
 	if got := sh(t, c.mount, python+" thesis.py"); got != "100\n" {
 		t.Errorf("it prints %q", got)
 	}
@@ -83,7 +83,7 @@ func TestPythonImportsFromAFolder(t *testing.T) {
 // Locks count among the programs of one side.
 func TestTwoProgramsShareADatabase(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
-	sqlite := unpacked.Program("SQLITE", "sqlite3") + " -cmd '.timeout 60000' db "
+	sqlite := assets.Shell(t, "sqlite", "sqlite3") + " -cmd '.timeout 60000' db "
 	sh(t, c.mount, sqlite+"'create table t(n); insert into t values (0)'")
 	sh(t, c.mount, `count() { for i in $(seq 10); do `+sqlite+`'update t set n=n+1'; done; }
 		count & first=$!; count & wait $first; wait $!`)

@@ -192,7 +192,7 @@ func TestMakeDemoChecksForRootBeforeItCompiles(t *testing.T) {
 	bin := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(bin, "id"), []byte("#!/bin/sh\necho 1000\n"), 0o755))
 	must(t, os.WriteFile(filepath.Join(bin, "go"), []byte("#!/bin/sh\necho compiled\n"), 0o755))
-	cmd := exec.CommandContext(t.Context(), "make", "-C", "../../../..", "demo", "GO="+filepath.Join(bin, "go"))
+	cmd := exec.CommandContext(t.Context(), "make", "-C", "../../../..", "demo")
 	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "needs root") || strings.Contains(string(out), "compil") {

@@ -17,7 +17,7 @@ VOLUME = {
     "metadata": {"name": "workspace"},
     "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}},
 }
-PACKAGES = Path(os.environ["NODE_MOUNTS_SDK_PACKAGES"])
+PACKAGES = Path(os.environ["SDK_PACKAGES"])
 FILE_SIZES = {str(path.relative_to(PACKAGES)): path.stat().st_size for path in PACKAGES.glob("lib/**/*") if path.is_file()}
 # This digest covers the name, content and mode of each file. It is the same with busybox and with GNU's programs.
 DIGEST = "{ find lib -type f -exec md5sum {} +; find lib -type f -exec stat -c '%a %n' {} +; } | LC_ALL=C sort | md5sum"
