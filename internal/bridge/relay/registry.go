@@ -29,8 +29,13 @@ type registry struct {
 	state
 }
 
+// stateVersion is the format of the state file. Raise it with any change that older relays must not ignore: they write
+// the file again without the fields that they do not know. A file without a version has the format 1.
+const stateVersion = 1
+
 // state is the content of the state file.
 type state struct {
+	Version int                     `json:"version"`
 	Bridges map[string]admin.Bridge `json:"bridges"` // by UID
 	Users   map[string]user         `json:"users"`   // by name
 }
@@ -45,7 +50,7 @@ type user struct {
 }
 
 func openRegistry(path string) (*registry, error) {
-	s := &registry{path: path, state: state{map[string]admin.Bridge{}, map[string]user{}}}
+	s := &registry{path: path, state: state{Bridges: map[string]admin.Bridge{}, Users: map[string]user{}}}
 	if path == "" {
 		return s, nil
 	}
@@ -67,7 +72,11 @@ func (s *registry) load() error {
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(text, &s.state)
+	err = json.Unmarshal(text, &s.state)
+	if s.Version > stateVersion { // Unmarshal sets it even if another field has a new type
+		return fmt.Errorf("a newer release of Node Mounts has written %s in the format %d, and it is intact: upgrade to that release", s.path, s.Version)
+	}
+	return err
 }
 
 // get returns a bridge, and whether it exists and has not expired.
@@ -170,7 +179,7 @@ func (s *registry) removeUser(name string) (bridges []string, err error) {
 func (s *registry) update(change func(state) error) error {
 	s.updateMu.Lock()
 	defer s.updateMu.Unlock()
-	next := state{maps.Clone(s.Bridges), maps.Clone(s.Users)}
+	next := state{Bridges: maps.Clone(s.Bridges), Users: maps.Clone(s.Users)}
 	now := time.Now()
 	maps.DeleteFunc(next.Bridges, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
 	maps.DeleteFunc(next.Users, func(_ string, u user) bool { return now.After(u.Expires) })
@@ -206,6 +215,7 @@ func (s *registry) persist(content state) error {
 	if s.path == "" {
 		return nil
 	}
+	content.Version = stateVersion
 	text, err := json.Marshal(content)
 	if err != nil {
 		return fmt.Errorf("encode the state: %w", err)
