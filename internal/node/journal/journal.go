@@ -247,7 +247,11 @@ func (s *Store) read(uid string) (Pod, error) {
 		return Pod{}, err
 	}
 	var p Pod
-	if err := json.Unmarshal(content, &p); err != nil {
+	err = json.Unmarshal(content, &p)
+	if p.Version > Version { // Unmarshal sets it even if another field has a new type
+		return Pod{}, fmt.Errorf("a newer release of Node Mounts has written it in the format %d", p.Version)
+	}
+	if err != nil {
 		return Pod{}, err
 	}
 	if p.Version != Version {

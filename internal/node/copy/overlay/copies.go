@@ -131,12 +131,15 @@ func (s *Copies) Describe(podUID string) []Info {
 	return copies
 }
 
-// Records returns the records of all copies that have a readable one.
+// Records returns the records of the copies whose lower layers must stay on the node. Those of a newer release may be
+// incomplete.
 func (s *Copies) Records() []Record {
 	var records []Record
 	for _, c := range s.All() {
 		if rec := c.Record(); rec.Exists() {
 			records = append(records, rec)
+		} else if c.newer != nil {
+			records = append(records, *c.newer)
 		}
 	}
 	return records
@@ -183,6 +186,10 @@ func (s *Copies) Acquire(ctx context.Context, r Request) (*Copy, error) {
 	c, err := s.lock(ctx, r)
 	if err != nil {
 		return nil, err
+	}
+	if c.newer != nil {
+		defer c.Unlock()
+		return nil, refuse(grant.CodeMountFailed, "%v", errNewer)
 	}
 	if c.isUnreadable() {
 		defer c.Unlock()

@@ -26,6 +26,9 @@ type Copy struct {
 	directory
 	copies *Copies
 	name   string // Record.Name
+	// newer is set by adopt for a copy in a newer format, and has what could be decoded of its record. Such a copy is
+	// unreadable, and cannot even be discarded.
+	newer *Record
 
 	// Copies.mu guards these fields, so that they can be read while a slow operation holds the lock.
 
@@ -111,6 +114,10 @@ func (c *Copy) adopt() {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		c.unreadable = true
 		log.Error("the record of a copy cannot be read", "error", err)
+	}
+	if errors.Is(err, errNewer) {
+		c.newer = &rec
+		return
 	}
 	if rebooted := rec.Exists() && !c.isMounted(diskDir); rebooted {
 		// The base is no longer mounted, so the copy needs no holder.

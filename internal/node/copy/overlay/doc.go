@@ -8,7 +8,7 @@
 // The mounts in a Pod's tree are bind mounts of a copy. The copy outlives them, its grant, the agent and a reboot, until
 // it is removed. Its directory contains:
 //
-//	copy.json   the record, written last and removed first: without it, the directory is garbage
+//	copy.json   the record, with the format's version; written last and removed first: without it, the directory is garbage
 //	granted     exists while the entry has been granted without a break since access to the base was checked
 //	unsaved     exists while the copy of a workspace may have changes that are stored nowhere else
 //	rewinding   replaces unsaved while that copy gets the content of a checkpoint

@@ -20,6 +20,22 @@ const (
 	stagedRecordFile = recordFile + ".new"
 )
 
+// recordVersion is the format of a copy: its record, its markers and its image. Raise it with any change that older
+// agents must not ignore. A record without a version has the format 1.
+//
+// Every format must keep recordFile with this field, and the Pod's UID at the start of the directory's name. Older agents
+// delete a directory without that file.
+const recordVersion = 1
+
+// errNewer means that a copy has a higher recordVersion. The agent then changes nothing in its directory.
+var errNewer = errors.New("a newer release of Node Mounts has written the copy, which is intact: upgrade this node's agent to that release")
+
+// versionedRecord is the content of recordFile.
+type versionedRecord struct {
+	Version int `json:"version"`
+	Record
+}
+
 // Record describes a copy, without reference to the Pod's annotations or the agent's journal. Unlike the journal it is
 // synced, because it must survive a power cut. A copy that does not exist has the zero value.
 type Record struct {
@@ -99,7 +115,7 @@ type Info struct {
 	grant.Copy
 	Pod plan.Ref
 	Key plan.CopyKey
-	// Unreadable is true if the copy's record is damaged. ID is then not the one that the copy had.
+	// Unreadable is true if the copy's record is damaged, or a newer release's. ID is then not the one that the copy had.
 	Unreadable bool
 	// Holder is Record.Holder.
 	Holder holder.Ref
@@ -117,13 +133,13 @@ func (rec Record) info() Info {
 	return Info{Copy: described, Pod: rec.Pod, Key: rec.Key, Holder: rec.Holder}
 }
 
-// List returns the copies of all Pods whose records are readable. It changes nothing, so it can precede Open. root is
-// Settings.Root.
+// List returns the copies of all Pods, except for those with a damaged record. It changes nothing, so it can precede
+// Open. root is Settings.Root.
 func List(root string) []Info {
 	var copies []Info
 	found, _ := os.ReadDir(filepath.Join(root, copiesDir)) // it may not exist
 	for _, entry := range found {
-		if rec, err := readRecord(filepath.Join(root, copiesDir, entry.Name())); err == nil {
+		if rec, _ := readRecord(filepath.Join(root, copiesDir, entry.Name())); rec.Exists() {
 			copies = append(copies, rec.info())
 		}
 	}
@@ -149,13 +165,19 @@ func (rec Record) warnOfDifference(r Request) string {
 	return ""
 }
 
+// readRecord returns the zero value after an error. With errNewer, it returns the fields that this release can decode.
 func readRecord(dir string) (Record, error) {
 	content, err := os.ReadFile(filepath.Join(dir, recordFile))
 	if err != nil {
 		return Record{}, err
 	}
-	var rec Record
-	if err := json.Unmarshal(content, &rec); err != nil {
+	var file versionedRecord
+	err = json.Unmarshal(content, &file)
+	rec := file.Record
+	if file.Version > recordVersion { // Unmarshal sets it even if another field has a new type
+		return rec, errNewer
+	}
+	if err != nil {
 		return Record{}, fmt.Errorf("decoding %s: %w", recordFile, err)
 	}
 	if !rec.Exists() || rec.Name() != filepath.Base(dir) {
@@ -174,7 +196,7 @@ func (c *Copy) writeRecord(rec Record) error {
 
 // stageRecord writes a record that is not yet in effect, and syncs everything that it depends on.
 func (c *Copy) stageRecord(rec Record) error {
-	content, err := json.MarshalIndent(rec, "", "  ")
+	content, err := json.MarshalIndent(versionedRecord{Version: recordVersion, Record: rec}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encoding the copy's record: %w", err)
 	}

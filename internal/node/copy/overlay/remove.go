@@ -45,6 +45,9 @@ func (c *Copy) retain(ctx context.Context, r Retention) error {
 	if c.Record().IsWorkspace() {
 		return nil // without waiting for its lock, which a final save can hold for long
 	}
+	if c.newer != nil {
+		return nil // it may be a workspace with unsaved work
+	}
 	info := c.info()
 	exists := info.ID != ""
 	discarded := exists && slices.Contains(r.Discards, info.Discard())
