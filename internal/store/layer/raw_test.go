@@ -262,7 +262,7 @@ func hostileChunks() map[string]rawTree {
 	return map[string]rawTree{
 		"nothing":                 {nil},
 		"no header":               rawRoot("", dir("")),
-		"another version":         {bytes.Replace(root, []byte("R\x01"), []byte("R\x02"), 1)},
+		"the version 0":           {bytes.Replace(root, []byte("R\x01"), []byte("R\x00"), 1)},
 		"data after the end":      {encode(root, 0)},
 		"an endless number":       {encode(start('R', 1), bytes.Repeat([]byte{0x80}, 100))},
 		"negative totals":         rawRoot(headerWith(1, -1, 1<<20), dir("")),

@@ -123,9 +123,24 @@ func wantDamaged(t *testing.T, name string, errs map[string]error) {
 
 func wantOnlyRefusals(t *testing.T, errs map[string]error) {
 	t.Helper()
-	refusals := []error{layer.ErrDamaged, layer.ErrTooLarge, view.ErrNotStored, view.ErrOtherBase, fs.ErrNotExist, unix.EDQUOT, unix.ENOSPC}
+	refusals := []error{layer.ErrDamaged, layer.ErrTooLarge, pack.ErrNewer, view.ErrNotStored, view.ErrOtherBase, fs.ErrNotExist, unix.EDQUOT, unix.ENOSPC}
 	for reader, err := range errs {
 		if err != nil && !slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) }) {
+			t.Errorf("%s returned %v", reader, err)
+		}
+	}
+}
+
+// Damage would let a user continue without the files, and a prune drop them.
+func TestATreeOfANewerReleaseIsRefusedAndIsNotDamaged(t *testing.T) {
+	raw := validTree()
+	for i, chunk := range raw {
+		if rest, isRoot := strings.CutPrefix(string(chunk), pack.TreeMagic+"R\x01"); isRoot {
+			raw[i] = []byte(pack.TreeMagic + "R\x02" + rest)
+		}
+	}
+	for reader, err := range readAll(t, raw.tree()) {
+		if !errors.Is(err, pack.ErrNewer) || errors.Is(err, layer.ErrDamaged) {
 			t.Errorf("%s returned %v", reader, err)
 		}
 	}

@@ -23,6 +23,10 @@ func isTreeChunk(plain []byte) bool { return bytes.HasPrefix(plain, []byte(TreeM
 // ErrDamaged means that a chunk is missing, or does not have its digest. An error of the storage is never ErrDamaged.
 var ErrDamaged = errors.New("the stored data is damaged")
 
+// ErrNewer means that a record or a tree has a format that this release does not know. It is never ErrDamaged, so
+// nothing repairs, replaces or drops that data.
+var ErrNewer = errors.New("a newer release of Node Mounts has saved the data, which is intact: upgrade to that release")
+
 // Pack describes a file of chunks, as a record lists it.
 type Pack struct {
 	Name   string `json:"name"` // in its Dir

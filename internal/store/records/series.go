@@ -24,6 +24,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
@@ -34,7 +35,7 @@ var (
 	// ErrDamaged means that the head cannot be determined.
 	ErrDamaged = errors.New("a record in the store is damaged")
 	// ErrNewer means that the head has a format that this release does not know.
-	ErrNewer = errors.New("a newer release of Node Mounts has saved the data, which is intact: upgrade to that release")
+	ErrNewer = pack.ErrNewer
 	// ErrPurged means that the head is a tombstone, on top of which nothing can be committed.
 	ErrPurged = errors.New("the data has been purged from the store")
 	// ErrUnchanged is returned by the function of [Series.Update] if the head needs no change.

@@ -38,8 +38,11 @@ func readRoot(ctx context.Context, chunks *chunkReader, digest pack.Digest) (h H
 	if err != nil {
 		return h, nil, fmt.Errorf("read the root of the tree: %w", err)
 	}
-	if found := d.byte(); found != version {
-		d.fail("the tree has the version %d, and this release reads only version %d", found, version)
+	switch found := d.byte(); {
+	case found > version:
+		return h, nil, fmt.Errorf("the tree has the version %d: %w", found, pack.ErrNewer)
+	case found != version:
+		d.fail("the tree has the version %d", found)
 	}
 	encoded := d.string(maxHeader)
 	if err := json.Unmarshal([]byte(encoded), &h); err != nil {
