@@ -32,12 +32,10 @@ import (
 	"github.com/datalayer/node-mounts/test/storeformat"
 )
 
-// addEnv names a directory to add to testdata/formats. Those that exist must never change.
-const addEnv = "STORE_TEST_ADD"
-
 // A fixture is a directory with a store, and with a listing of each checkpoint's mount in listings/DIRECTORY/NUMBER.txt.
+// Those in testdata/formats predate the first release, and must never change. test/system has the stores of the releases.
 
-func TestTheStoresOfAllReleasesCanBeRead(t *testing.T) {
+func TestTheEarliestStoresCanBeRead(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/formats/*")
 	if err != nil || len(fixtures) == 0 {
 		t.Fatalf("found no store: %v", err)
@@ -51,9 +49,6 @@ func TestANewStoreHasTheDocumentedFormat(t *testing.T) {
 	fixture := t.TempDir()
 	writeFixture(t, fixture)
 	wantReadable(t, fixture)
-	if version := os.Getenv(addEnv); version != "" && !t.Failed() {
-		check(t, os.CopyFS("testdata/formats/"+version, os.DirFS(fixture)))
-	}
 	reader, err := build.ImportDir("../../../test/storeformat", 0)
 	check(t, err)
 	if slices.ContainsFunc(reader.Imports, func(p string) bool { return strings.Contains(p, "node-mounts") }) {
