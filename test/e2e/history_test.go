@@ -35,7 +35,6 @@ func TestHistoryLosesNothing(t *testing.T) {
 	run("the checkpoint before rm -rf survives regenerations", checkpointSurvivesRegenerations)
 	run("a deleted file is in no fork or snapshot", deletedFileIsInNoForkOrSnapshot)
 	run("a larger size is applied or refused", largerSizeIsAppliedOrRefused)
-	run("a service and a user have the rights", rolesAllowHistory)
 	run("our components are killed during a rewind", killedDuringRewind)
 }
 

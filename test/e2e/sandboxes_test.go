@@ -152,6 +152,8 @@ func (u guideUser) awaitOutput(t *testing.T, pod string, timeout time.Duration, 
 
 // TestMountsFollowASandboxClaim uses the pool and the YAML of docs/guides/sandbox-claims.md, with the controller of that project.
 // Its store is a bucket, and that of TestAllComponents the shared volume. Ada's home is a workspace, and Grace's a home folder.
+//
+//soak:only sandboxes
 func TestMountsFollowASandboxClaim(t *testing.T) {
 	var disk string
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { disk = o.Dir }})

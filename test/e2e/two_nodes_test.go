@@ -53,6 +53,7 @@ func TestTwoNodes(t *testing.T) {
 func TestRareCasesOfTwoNodes(t *testing.T) {
 	c, _ := newTwoNodesWithBucketAndVolume(t)
 	run := c.runner(t)
+	run("a service and a user have the rights to their history", rolesAllowHistory)
 	run("workspaces follow their image to another registry", imageMovesToAnotherRegistry)
 	run("a Pod saves while all Pods of its node are evicted", everyPodIsEvicted)
 	run("a Pod saves during a drain", nodeIsDrained)
