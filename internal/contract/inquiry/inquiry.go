@@ -116,20 +116,32 @@ func (l Listing) find(q Inquiry) (isAsked bool, reply file) {
 	return isAsked, reply
 }
 
-// Ask returns the state of an inquiry, which it creates if necessary.
-func Ask(ctx context.Context, s storage.Storage, q Inquiry) (State, error) {
+// Read returns the state of an inquiry. Without a reply, that is Asked, even if the inquiry has yet to be created. It
+// writes nothing.
+func Read(ctx context.Context, s storage.Storage, q Inquiry) (state State, needsCreation bool, _ error) {
 	l, err := List(ctx, s)
 	if err != nil {
-		return Asked, err
+		return Asked, false, err
 	}
 	isAsked, reply := l.find(q)
-	switch {
-	case !isAsked:
-		return Asked, create(ctx, s, file{subject: q.subject(), state: Asked})
-	case reply.state == "":
-		return Asked, nil
+	if !isAsked || reply.state == "" {
+		return Asked, !isAsked, nil
 	}
-	return reply.state, nil
+	return reply.state, false, nil
+}
+
+// Create creates an inquiry.
+func Create(ctx context.Context, s storage.Storage, q Inquiry) error {
+	return create(ctx, s, file{subject: q.subject(), state: Asked})
+}
+
+// Ask returns the state of an inquiry, which it creates if necessary.
+func Ask(ctx context.Context, s storage.Storage, q Inquiry) (State, error) {
+	state, needsCreation, err := Read(ctx, s, q)
+	if needsCreation {
+		err = Create(ctx, s, q)
+	}
+	return state, err
 }
 
 // Reply brings the replies of one agent up to date.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -24,21 +25,22 @@ import (
 )
 
 // action is a change that a plan asks for. A reconcile attempts each at most once.
-type action int
+type action string
 
 const (
-	noAction         action = iota
-	reclaim                 // adopt the workspace's own directory again
-	recordSettings          // commit plan.record, with the parts of the spec that can change
-	discardRecovered        // delete the recovered changes of plan.discarded
-	recordUnpins            // commit plan.record, which lacks some pins
-	resize                  // authorize, charge and record spec.size and spec.history.budget
-	recordPins              // admit and commit plan.newPins
-	saveReleased            // add the checkpoint for a save request while no node holds the lock
-	compareWithFork         // find what the new promotion would overwrite
-	recordDecisions         // commit plan.record, which starts or ends a rewind or a drop
-	requestOfWriter         // write plan.request to the writer's Pod
-	expire                  // delete the idle workspace
+	noAction         action = ""
+	askAgent         action = "askAgent"         // create the inquiry about the writer's copy
+	reclaim          action = "reclaim"          // adopt the workspace's own directory again
+	recordSettings   action = "recordSettings"   // commit plan.record, with the parts of the spec that can change
+	discardRecovered action = "discardRecovered" // delete the recovered changes of plan.discarded
+	recordUnpins     action = "recordUnpins"     // commit plan.record, which lacks some pins
+	resize           action = "resize"           // authorize, charge and record spec.size and spec.history.budget
+	recordPins       action = "recordPins"       // admit and commit plan.newPins
+	saveReleased     action = "saveReleased"     // add the checkpoint for a save request while no node holds the lock
+	compareWithFork  action = "compareWithFork"  // find what the new promotion would overwrite
+	recordDecisions  action = "recordDecisions"  // commit plan.record, which starts or ends a rewind or a drop
+	requestOfWriter  action = "requestOfWriter"  // write plan.request to the writer's Pod
+	expire           action = "expire"           // delete the idle workspace
 )
 
 // perform carries out a plan's action, and updates the facts that this changes.
@@ -46,6 +48,8 @@ func (r *reconciler) perform(ctx context.Context, w *v1alpha1.Workspace, p plan,
 	head := f.head
 	switch p.action {
 	case noAction:
+	case askAgent:
+		logFailedInquiry(ctx, f.inquiry, inquiry.Create(ctx, r.Store.StorageFor(inquiry.Dir), f.inquiry))
 	case reclaim:
 		head, err = r.retention.Reclaim(ctx, w, head)
 	case recordSettings:

@@ -15,9 +15,9 @@
 //  2. A pure function computes the status and the next action from those facts (plan*.go).
 //  3. It carries the action out (actions.go), adds the outcome to the facts, and plans again until no action is left.
 //
-// Reading the facts takes up to three writes, which decide nothing: a save request is passed on before the head is read, a
-// commit that has timed out is fenced, and an agent is asked for its copy. Once after the store was replaced, it also
-// carries the workspace over into the new store (generation.go).
+// Reading the facts writes nothing. Three writes precede it, because they cannot wait for a plan (catchUpAndRead): a save
+// request is passed on before the head is read, a commit that has timed out is fenced, and once after the store was
+// replaced, the workspace is carried over into the new store (generation.go).
 //
 // # What causes a reconcile
 //
@@ -30,5 +30,8 @@
 //
 // A second reconciler protects the Nodes of unsaved workspaces from autoscalers (protection.go).
 //
-// The tests of this package also cover the packages catalog, retention, snapshots and checks, on one API server.
+// # Tests
+//
+// The files in testdata/scenarios check the decisions, and need no API server (scenario_test.go). The other tests check
+// the API server, races, crashes and the store, and also cover the packages catalog, retention, snapshots and checks.
 package workspaces

@@ -35,9 +35,11 @@ type facts struct {
 	// pod and node are zero values unless a writer holds the lock.
 	pod  writerPod
 	node writerNode
-	// inquiry is the zero value unless the node's agent was asked for the writer's copy.
-	inquiry inquiry.Inquiry
-	reply   inquiry.State
+	// inquiry is the zero value unless only the node's agent knows whether the writer's copy exists. needsInquiry is true
+	// if the store does not contain that question yet.
+	inquiry      inquiry.Inquiry
+	needsInquiry bool
+	reply        inquiry.State
 
 	// recovered are the changes of superseded writers, and recoveredNumbers is the number of each one's head from before
 	// those were read. recoveredNumbers is nil if there can be none, or if they could not be read.
@@ -65,26 +67,13 @@ type facts struct {
 	outcomes map[action]error
 }
 
-// readFacts reads the facts about a prepared workspace. created is its head if it has just been prepared, or else zero.
-func (r *reconciler) readFacts(ctx context.Context, w *v1alpha1.Workspace, created records.Record) (facts, error) {
-	f := facts{gitCheckoutSize: r.GitCheckoutSize, outcomes: map[action]error{}}
+// readFacts returns the facts about a prepared workspace, of which f contains the head already. pod is the Pod in the
+// status. It writes nothing.
+func (r *reconciler) readFacts(ctx context.Context, w *v1alpha1.Workspace, pod *corev1.Pod, f facts) (_ facts, err error) {
+	f.gitCheckoutSize, f.outcomes = r.GitCheckoutSize, map[action]error{}
 	f.store = v1alpha1.StoreReference{Name: r.StoreName, Generation: r.StoreGeneration}
 	f.failedMount = r.findFailedMount(w)
-	// The Pod is read first, so that the head contains every commit that its agent has reported.
-	pod, err := r.GetPod(ctx, w.Namespace, w.Status.PodName)
-	if err != nil {
-		return f, err
-	}
-	if err := r.forwardSaveEarly(ctx, w, pod); err != nil {
-		return f, err
-	}
-	if created.Number == 0 {
-		f.storeErr = catalog.StoreProblem("writing a record", r.FencePendingCommits(ctx, w.Namespace, w.Status.StoreID))
-	}
-	f.head, f.headErr = r.readCurrentHead(ctx, w, created)
 	switch {
-	case errors.Is(f.headErr, records.ErrConflict):
-		return f, f.headErr
 	case f.headErr != nil && w.Status.Writer == "":
 		return f, nil
 	case f.headErr != nil:
@@ -135,7 +124,8 @@ func (r *reconciler) readWriter(ctx context.Context, w *v1alpha1.Workspace, pod 
 	isInDoubt := !isSameNode || !f.pod.showsCopy
 	if isInDoubt && f.node.agent.uid != "" {
 		f.inquiry = inquiry.Inquiry{Agent: string(f.node.agent.uid), Node: string(f.node.uid), Pod: writer.PodUID, Writer: writer.ID}
-		f.reply = ask(ctx, r.Store.StorageFor(inquiry.Dir), f.inquiry)
+		f.reply, f.needsInquiry, err = inquiry.Read(ctx, r.Store.StorageFor(inquiry.Dir), f.inquiry)
+		logFailedInquiry(ctx, f.inquiry, err)
 	}
 	wasReplaced := !isSameNode && f.reply != inquiry.Present
 	f.node.hasLostCopy = f.reply == inquiry.Missing || wasReplaced

@@ -19,9 +19,9 @@ import (
 // store.generation (docs/adr/0076). The status is the only trace of the earlier store, so it must not follow the restored
 // head before that is done. No node agent uses the directory meanwhile, because its head is of another generation.
 
-// readCurrentHead returns the workspace's head, after bringing that into the store's generation. known is the head if the
+// ensureGeneration returns the workspace's head, after bringing that into the store's generation. known is the head if the
 // workspace has just been prepared, or else zero. Errors are those of [catalog.ReadHead].
-func (r *reconciler) readCurrentHead(ctx context.Context, w *v1alpha1.Workspace, known records.Record) (head records.Record, err error) {
+func (r *reconciler) ensureGeneration(ctx context.Context, w *v1alpha1.Workspace, known records.Record) (head records.Record, err error) {
 	wasReplaced := known.Number == 0 && w.Status.Store.Generation < r.StoreGeneration
 	switch {
 	case known.Number > 0:

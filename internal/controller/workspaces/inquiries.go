@@ -12,21 +12,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/retention"
-	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // inquiryLifetime is how long the files of an inquiry stay although its writer holds no lock in this cluster. They may
 // belong to another cluster, which would need to ask again. It exceeds the time between two listings of an agent.
 const inquiryLifetime = time.Hour
 
-// ask returns the state of an inquiry, which it creates if necessary. A failure counts as no reply, and the next poll
-// tries again: a full store must not keep the controller from reporting on a workspace.
-func ask(ctx context.Context, files storage.Storage, q inquiry.Inquiry) inquiry.State {
-	state, err := inquiry.Ask(ctx, files, q)
+// logFailedInquiry logs an error of reading or creating an inquiry, unless that is nil. A failure counts as no reply, and
+// the next poll tries again: a full store must not keep the controller from reporting on a workspace.
+func logFailedInquiry(ctx context.Context, q inquiry.Inquiry, err error) {
 	if err != nil {
 		log.FromContext(ctx).Error(err, "asking an agent for a copy", "writer", q.Writer)
 	}
-	return state
 }
 
 // cleanInquiriesPeriodically returns when ctx is canceled. Its first interval gives the informers time to list the writers.

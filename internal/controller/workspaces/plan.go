@@ -82,7 +82,7 @@ func (p *planner) steps() []func() {
 		return []func(){p.forgetDirectory, p.conclude}
 	}
 	return []func(){
-		p.copyHead, p.planOwnership, func() { p.block(p.storeErr) }, p.planRecovered,
+		p.planInquiry, p.copyHead, p.planOwnership, func() { p.block(p.storeErr) }, p.planRecovered,
 		p.setDamaged, p.setSaved, p.setChangesLost, p.setDropped, p.setTakeover,
 		p.planUnpins, p.planResize, p.planPins, // in this order, so that each makes room for the next
 		p.planSave, p.planHistory, p.planWriterRequest,
@@ -120,6 +120,13 @@ func (p *planner) warn(reason, message string) {
 
 func (p *planner) setCondition(conditionType string, status metav1.ConditionStatus, reason, message string) {
 	catalog.SetCondition(p.w, p.now, metav1.Condition{Type: conditionType, Status: status, Reason: reason, Message: message})
+}
+
+// planInquiry asks the node's agent whether it still has the writer's copy. The poller finds the reply.
+func (p *planner) planInquiry() {
+	if p.needsInquiry {
+		_, _ = p.schedule(askAgent) // see logFailedInquiry
+	}
 }
 
 // ownsHead is false if reclaiming the directory has failed. Nothing in the directory may be changed then.

@@ -171,8 +171,12 @@ func (p *poller) hasChanged(ctx context.Context, seen poll) bool {
 			return true
 		}
 	}
-	hasInquiry := seen.inquiry != inquiry.Inquiry{}
-	return hasInquiry && ask(ctx, p.inquiries, seen.inquiry) != seen.reply
+	if seen.inquiry == (inquiry.Inquiry{}) {
+		return false
+	}
+	reply, err := inquiry.Ask(ctx, p.inquiries, seen.inquiry)
+	logFailedInquiry(ctx, seen.inquiry, err)
+	return reply != seen.reply
 }
 
 // recoveredNumbers returns the number of the head of each superseded writer's series, by that writer's ID.

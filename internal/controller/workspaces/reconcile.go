@@ -14,6 +14,7 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
+	"sigs.k8s.io/controller-runtime/pkg/log"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
@@ -21,6 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/retention"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // reconciler reconciles Workspaces.
@@ -82,7 +84,7 @@ func (r *reconciler) advance(ctx context.Context, w *v1alpha1.Workspace) (plan, 
 	var f facts
 	created, err := r.ensurePrepared(ctx, w)
 	if err == nil {
-		f, err = r.readFacts(ctx, w, created)
+		f, err = r.catchUpAndRead(ctx, w, created)
 	}
 	if workers.IsConflict(err) {
 		return plan{}, err
@@ -101,12 +103,34 @@ func (r *reconciler) advance(ctx context.Context, w *v1alpha1.Workspace) (plan, 
 			r.awaitChanges(w, p)
 			return p, nil
 		}
+		log.FromContext(ctx).V(1).Info("carrying out an action", "action", p.action)
 		outcome := r.perform(ctx, w, p, &f)
 		if workers.IsConflict(outcome) {
 			return plan{}, outcome
 		}
 		f.outcomes[p.action] = outcome
 	}
+}
+
+// catchUpAndRead makes the three writes that cannot wait for a plan, and then reads the facts about a prepared workspace.
+// created is its head if it has just been prepared, or else zero.
+func (r *reconciler) catchUpAndRead(ctx context.Context, w *v1alpha1.Workspace, created records.Record) (f facts, _ error) {
+	// The Pod is read first, so that the head contains every commit that its agent has reported.
+	pod, err := r.GetPod(ctx, w.Namespace, w.Status.PodName)
+	if err != nil {
+		return f, err
+	}
+	if err := r.forwardSaveEarly(ctx, w, pod); err != nil {
+		return f, err
+	}
+	if created.Number == 0 {
+		f.storeErr = catalog.StoreProblem("writing a record", r.FencePendingCommits(ctx, w.Namespace, w.Status.StoreID))
+	}
+	f.head, f.headErr = r.ensureGeneration(ctx, w, created)
+	if errors.Is(f.headErr, records.ErrConflict) {
+		return f, f.headErr
+	}
+	return r.readFacts(ctx, w, pod, f)
 }
 
 // awaitChanges starts the worker, the timer and the polls that the last plan calls for.
