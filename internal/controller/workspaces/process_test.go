@@ -75,6 +75,7 @@ func (f *fixture) newProcess() *process {
 func (f *fixture) list(watched informers.Resource) (informers.Set, error) {
 	list, isOurs := map[string]client.ObjectList{
 		"workspaces": &v1alpha1.WorkspaceList{}, "mountsnapshots": &v1alpha1.MountSnapshotList{}, "retaineddata": &v1alpha1.RetainedDataList{},
+		"mountbindings": &v1alpha1.MountBindingList{},
 	}[watched.Name.Resource]
 	if !isOurs {
 		return informers.Set{}, nil
