@@ -46,11 +46,24 @@ var names = grant.NamesFor("")
 func TestController(t *testing.T) {
 	api := startAPI(t)
 	for name, test := range map[string]func(*testing.T, client.WithWatch){
-		"forks": testForks, "promotions": testPromotions, "generations": testGenerations,
+		"forks": testForks, "generations": testGenerations,
 		"workspaces": testWorkspaces, "history": testHistory, "expiry": testIdleWorkspaces, "retention": testRetention,
 		"snapshots": testSnapshots, "requests": testRequests, "protection": testProtection,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, api) })
+	}
+}
+
+// These tests repeat their steps many times, and check only the store, so their objects are in memory.
+func TestTheStoreSurvivesCrashesAndStaysCharged(t *testing.T) {
+	for name, test := range map[string]func(*workspaces){
+		"a killed controller ends each request once":     killedDuringRequests,
+		"a failure at each step of a fork leaves no pin": forkFailsAtEachStep,
+		"a failure at each step of a life loses nothing": failureAtEachStep,
+		"a replaced store must contain a base snapshot":  baseSnapshotIsLinkedAgain,
+		"the charges follow the store":                   chargesFollowTheStore,
+	} {
+		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, newObjects(t))) })
 	}
 }
 

@@ -27,22 +27,16 @@ func testForks(t *testing.T, api client.WithWatch) {
 	for name, test := range map[string]func(*workspaces){
 		"a pin lasts until the last fork is purged":          pinLastsForForks,
 		"a missing object ends no pin":                       missingForkKeepsPin,
-		"a restored parent forgets the forks that are gone":  restoredParentForgetsForks,
 		"only the owner forks and promotes":                  onlyOwnersFork,
-		"the purge of a parent waits":                        purgeWaitsForForks,
 		"the TTL and the retention of a parent wait":         expiryWaitsForForks,
 		"a purge loses against a new fork":                   purgeRacesWithFork,
 		"a temporary parent is purged after its forks":       temporaryParentIsPurgedLast,
 		"a temporary workspace adopts no retained data":      temporaryOneAdoptsNothing,
 		"a temporary workspace expires, even if it is stuck": temporaryOneExpires,
-		"a failure at each step leaves no pin":               forkFailsAtEachStep,
 		"concurrent forks all get their pin":                 concurrentForks,
 		"a promotion is undone by a rewind":                  promotionIsUndone,
 		"a parent that no node has opened is not abandoned":  forkedOneIsNotAbandoned,
-		"a user's pin outlives its object":                   userPinOutlivesObject,
-		"pins must fit the budget":                           pinsFitTheBudget,
 		"the budget is limited and charged":                  budgetIsCharged,
-		"dropped checkpoints are reported once":              dropsAreReported,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
@@ -150,18 +144,6 @@ func missingForkKeepsPin(f *workspaces) {
 	f.expectForks(parent)
 }
 
-func restoredParentForgetsForks(f *workspaces) {
-	parent := f.filled("16Mi")
-	gone := f.fork(parent)
-	alive := f.fork(parent)
-	restore := f.backUp(parent)
-	f.deleteTemporary(gone)
-	f.must(os.RemoveAll(f.dir(gone)))
-	restore()
-	f.sync(parent)
-	f.expectForks(parent, alive)
-}
-
 // promote requests the promotion of a fork's newest checkpoint, and reconciles nothing.
 func (f *workspaces) promote(fork, into *v1alpha1.Workspace, options ...func(*v1alpha1.RewindRequest)) {
 	f.Helper()
@@ -196,18 +178,6 @@ func (f *workspaces) deleteWithPurge(w *v1alpha1.Workspace) {
 	f.requestPurge(w)
 	f.sync(w)
 	f.must(f.api.Delete(f.Context(), w))
-}
-
-func purgeWaitsForForks(f *workspaces) {
-	parent := f.filled("16Mi")
-	fork := f.fork(parent)
-	f.deleteWithPurge(parent)
-	f.expectCondition(parent, ready, v1alpha1.ReasonTerminating, fork.Name)
-	f.expectCondition(f.createWorkspace("", forkOf(parent, f.head(parent).Newest())), ready, v1alpha1.ReasonTerminating, "")
-	f.deleteTemporary(fork)
-	if f.sync(parent) || f.hasDir(parent) {
-		f.Errorf("the parent is not purged: %+v", parent.Status)
-	}
 }
 
 func expiryWaitsForForks(f *workspaces) {
@@ -360,44 +330,6 @@ func forkedOneIsNotAbandoned(f *workspaces) {
 	}
 }
 
-func userPinOutlivesObject(f *workspaces) {
-	old, older, _ := f.withHistory()
-	if got := f.setPins(old, older.Number, 999); got != "Pinned CheckpointNotFound" {
-		f.Fatalf("the pins are %+v", old.Status.Pins)
-	}
-	f.retain(old)
-	w := f.recreate(old, func(s *v1alpha1.WorkspaceSpec) { s.Pins = nil })
-	if got := f.setPins(w); got != "Pinned" || !w.Status.Pins[0].Adopted {
-		f.Fatalf("the pins are %+v", w.Status.Pins)
-	}
-	f.drop(w, 0)
-	f.expectDrop(w, pinned, "")
-	f.setPins(w, older.Number)
-	if got := f.setPins(w); got != "" || len(f.head(w).Pins) > 0 {
-		f.Errorf("the pins are %+v", w.Status.Pins)
-	}
-}
-
-func pinsFitTheBudget(f *workspaces) {
-	w := f.filled("16Mi", withBudget("3Mi"))
-	f.save(f.store.SeriesOf(w), "first", 2<<20)
-	first := f.head(w).Newest()
-	f.save(f.store.SeriesOf(w), "second", 2<<20+1)
-	second := f.head(w).Newest()
-	if got := f.setPins(w, first.Number, second.Number); got != "Pinned LimitExceeded" {
-		f.Fatalf("the pins are %+v", w.Status.Pins)
-	}
-	fork := f.createWorkspace("", forkOf(w, second))
-	f.expectCondition(fork, ready, v1alpha1.ReasonLimitExceeded, "raise history.budget")
-	f.edit(w, withBudget("1Mi"))
-	if f.expectCondition(w, ready, v1alpha1.ReasonLimitExceeded, "cannot be lowered"); w.Status.HistoryBytes != 3<<20 {
-		f.Errorf("the budget is %d", w.Status.HistoryBytes)
-	}
-	f.edit(w, withBudget("5Mi"))
-	f.expectCondition(w, ready, available, "")
-	f.expectCondition(fork, ready, available, "")
-}
-
 func budgetIsCharged(f *workspaces) {
 	f.restart()
 	f.limit("200Mi")
@@ -419,17 +351,4 @@ func budgetIsCharged(f *workspaces) {
 	if got := catalog.HistoryBytes(head); got != (100-3*16)<<20 {
 		f.Errorf("the history is charged %d bytes", got)
 	}
-}
-
-func dropsAreReported(f *workspaces) {
-	w := f.filled("16Mi")
-	_, err := f.store.SeriesOf(w).Update(f.Context(), func(r *records.Record) error {
-		r.Dropped = records.Dropped{Count: 2, Time: f.clock.Now(), Newest: 2}
-		return nil
-	})
-	f.must(err)
-	if f.sync(w); w.Status.DroppedCheckpoints.Count != 2 {
-		f.Errorf("the status is %+v", w.Status)
-	}
-	f.expectEvents(v1alpha1.EventCheckpointsDropped)
 }

@@ -24,7 +24,6 @@ func testGenerations(t *testing.T, api client.WithWatch) {
 		"an idle workspace reports only a real loss":          idleOneReportsLoss,
 		"pending requests are aborted":                        restoredRequestsAreAborted,
 		"a missing directory is created only for its content": missingOneIsRecreated,
-		"a base snapshot must be in the backup":               baseSnapshotIsLinkedAgain,
 		"a forged base snapshot is not linked":                forgedBaseIsNotLinked,
 		"a fork needs its pin":                                forkNeedsRestoredPin,
 		"retained data admits the nodes too":                  retainedDataEntersGeneration,

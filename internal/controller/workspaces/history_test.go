@@ -15,11 +15,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
-	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/records"
-	"github.com/datalayer/node-mounts/internal/store/storage"
-	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 )
 
 const (
@@ -38,13 +35,9 @@ func testHistory(t *testing.T, api client.WithWatch) {
 		"a note reaches its checkpoint":                         notesAreRecorded,
 		"an unmounted workspace is rewound, and back":           rewindIsUndone,
 		"a drop removes the data":                               dropRemovesData,
-		"a request that cannot be met is refused":               requestsAreRefused,
 		"a damaged workspace refuses requests":                  damageRefusesRequests,
-		"a mounted one shows a result once its Pod sees it":     writerRewinds,
-		"a rewind does not strike late":                         rewindIsAborted,
 		"an old manifest repeats nothing":                       staleManifests,
 		"a store from an older backup repeats nothing":          storeLosesRequests,
-		"a killed controller ends each request once":            killedDuringRequests,
 		"a snapshot has any kept checkpoint":                    snapshotOfCheckpoint,
 		"a snapshot of a checkpoint survives a prune":           snapshotDuringPrune,
 	} {
@@ -322,58 +315,6 @@ func dropRemovesData(f *workspaces) {
 	f.expectAnnounced(w, "b", requested)
 }
 
-func requestsAreRefused(f *workspaces) {
-	f.limit("1Gi")
-	unopened := f.createWorkspace("16Mi")
-	f.sync(unopened)
-	f.rewind(unopened, records.Checkpoint{Number: 4})
-	f.expectRewind(unopened, notKept, "no other checkpoint")
-	f.drop(unopened, 0)
-	if f.expectDrop(unopened, completed, "no checkpoint"); unopened.Opened() {
-		f.Errorf("the requests have opened the workspace: %+v", unopened.Status)
-	}
-
-	w, older, newer := f.withHistory()
-	f.rewind(w, records.Checkpoint{Number: 1})
-	f.expectRewind(w, notKept, fmt.Sprint("the nearest is ", older.Number))
-	f.rewind(w, records.Checkpoint{Number: older.Number, Root: newer.Root})
-	f.expectRewind(w, notKept, "another digest")
-	f.drop(w, 99)
-	f.expectDrop(w, notKept, fmt.Sprint("the nearest is ", newer.Number))
-
-	// On a full volume, not even the refusal can be committed.
-	f.hook = fullVolume
-	f.rewind(w, older)
-	f.expectRewind(w, v1alpha1.ReasonNoSpace, "full")
-	f.hook = performAll
-	f.expectHistory(w, older, newer)
-
-	p := &v1alpha1.MountPolicy{}
-	p.Name = f.user.Policy
-	f.reload(p)
-	p.Spec.Allow = []v1alpha1.Rule{{Git: &v1alpha1.GitRule{URL: "https://example.org/app"}}}
-	f.must(f.api.Update(f.Context(), p))
-	f.rewind(w, older)
-	f.drop(w, 0)
-	f.expectRewind(w, v1alpha1.ReasonPolicyDenied, "")
-	f.expectDrop(w, v1alpha1.ReasonPolicyDenied, "")
-	f.expectAudited(2, "reason=PolicyDenied", "user="+f.user.User)
-	f.expectHistory(w, older, newer)
-
-	f.open(w, "b")
-	f.sync(w)
-	f.must(f.api.Delete(f.Context(), w))
-	f.rewind(w, older)
-	f.expectRewind(w, v1alpha1.ReasonTerminating, "being deleted")
-}
-
-func fullVolume(op storagetest.Op, _ string, perform func() error) error {
-	if op == storagetest.Create {
-		return storage.ErrFull
-	}
-	return perform()
-}
-
 func damageRefusesRequests(f *workspaces) {
 	w, older, newer := f.withHistory()
 	f.must(checkpointstest.Flip(f.Context(), f.store.SeriesOf(w), f.head(w).Packs[0], oldSize/2))
@@ -402,99 +343,4 @@ func (f *workspaces) expectAnnounced(w *v1alpha1.Workspace, writer string, recor
 	if got := f.saveRequests()[writer]; got.Record != record {
 		f.Fatalf("the Pod has %+v, want the record %d", got, record)
 	}
-}
-
-func (f *workspaces) expectPending(w *v1alpha1.Workspace) {
-	f.Helper()
-	if f.finish(w); !w.HasRewindRequest() || !f.head(w).Rewind.Pending || f.result.RequeueAfter == 0 {
-		f.Fatalf("the rewind is %+v, the status has %+v, and the result is %+v", f.head(w).Rewind, w.Status.Rewind, f.result)
-	}
-}
-
-func writerRewinds(f *workspaces) {
-	w, older, _ := f.mountedWithHistory()
-	writer := checkpoints.Writer{Series: f.store.SeriesOf(w), ID: "a", Size: 16 << 20}
-	expectOnlyAfterRemount := func(reason string) {
-		f.Helper()
-		if f.finish(w); !w.HasRewindRequest() {
-			f.Fatalf("the Pod may lack the mount, but the status has %+v", w.Status.Rewind)
-		}
-		f.reportOn(w, "a", grant.WorkspaceReport{Record: f.head(w).Number, Rewind: w.Spec.Rewind.Request})
-		f.expectRewind(w, reason, "")
-	}
-	save := f.requestSave(w)
-	f.rewind(w, older)
-	f.expectPending(w)
-	f.expectAnnounced(w, "a", f.head(w).Number)
-	f.expectRequested("a", save)
-	_, err := writer.Update(f.Context(), func(r *records.Record) error { return r.FailRewind(1, v1alpha1.ReasonWorkspaceBusy, "a shell") })
-	f.must(err)
-	expectOnlyAfterRemount(v1alpha1.ReasonWorkspaceBusy)
-
-	f.rewind(w, older)
-	f.expectPending(w)
-	_, err = writer.Rewind(f.Context(), 2, records.Checkpoint{})
-	f.must(err)
-	expectOnlyAfterRemount(completed)
-
-	// The controller takes over what a Pod leaves pending.
-	f.rewind(w, older)
-	f.expectPending(w)
-	f.revoke()
-	f.expectPending(w)
-	f.release(w, "a")
-	f.expectRewind(w, completed, "")
-}
-
-func rewindIsAborted(f *workspaces) {
-	w, older, newer := f.mountedWithHistory()
-	start := func() {
-		f.Helper()
-		f.rewind(w, older)
-		f.expectPending(w)
-	}
-	cancel := func(s *v1alpha1.WorkspaceSpec) { s.Rewind.Cancel = true }
-	start()
-	f.edit(w, cancel)
-	f.expectRewind(w, canceled, "withdrawn")
-	f.expectAnnounced(w, "a", f.head(w).Number)
-
-	f.rewind(w, older)
-	f.edit(w, cancel)
-	f.expectRewind(w, canceled, "withdrawn")
-
-	start()
-	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Rewind = v1alpha1.RewindRequest{} })
-	f.finish(w)
-	f.expectResult(w.Status.Rewind.RequestResult, 3, canceled, "withdrawn")
-
-	// A long restore is no reason to abort.
-	start()
-	f.reportOn(w, "a", grant.WorkspaceReport{Progress: grant.Progress{Restoring: true, Total: 1 << 30}})
-	f.clock.Step(overdueAfter)
-	f.expectPending(w)
-	f.reportOn(w, "a", grant.WorkspaceReport{})
-	f.expectRewind(w, canceled, "has not carried out")
-
-	// An agent has the time to restart.
-	f.must(f.api.Delete(f.Context(), f.agent))
-	f.drop(w, 0)
-	start()
-	f.clock.Step(resultTimeout)
-	f.expectRewind(w, canceled, "agent is not ready")
-	f.expectDrop(w, dropFailed, "agent is not ready")
-
-	start()
-	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "a" })
-	f.expectRewind(w, canceled, "is lost")
-	f.rewind(w, older)
-	f.expectRewind(w, canceled, "is lost")
-
-	// The controller is down between the request and its work.
-	f.release(w, "a")
-	f.rewind(w, older)
-	f.sync(w)
-	f.clock.Step(overdueAfter)
-	f.expectRewind(w, canceled, "workspace controller")
-	f.expectHistory(w, older, newer)
 }

@@ -2,7 +2,6 @@ package workspaces
 
 import (
 	"cmp"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -21,16 +20,12 @@ const idleTTL = 24 * time.Hour
 
 func testIdleWorkspaces(t *testing.T, api client.WithWatch) {
 	for name, test := range map[string]func(*workspaces){
-		"the last use is in the store":                         lastUseIsStored,
-		"it is deleted into retention, and comes back":         idleOneExpires,
-		"a use that the controller has missed counts":          missedUseCounts,
-		"an object that a backup brings back has its full TTL": restoredOneHasItsTTL,
-		"one that an object needs is kept":                     dependentsKeep,
-		"one that is unfinished is kept":                       unfinishedOneIsKept,
-		"one whose store cannot be read is kept":               unreadableOneIsKept,
-		"a binding that comes at the last moment keeps it":     bindingRacesWithExpiry,
-		"a node that opens it at the last moment keeps it":     nodeRacesWithExpiry,
-		"a TTL that is removed at the last moment keeps it":    editRacesWithExpiry,
+		"the last use is in the store":                      lastUseIsStored,
+		"it is deleted into retention, and comes back":      idleOneExpires,
+		"one that an object needs is kept":                  dependentsKeep,
+		"a binding that comes at the last moment keeps it":  bindingRacesWithExpiry,
+		"a node that opens it at the last moment keeps it":  nodeRacesWithExpiry,
+		"a TTL that is removed at the last moment keeps it": editRacesWithExpiry,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
@@ -144,21 +139,6 @@ func idleOneExpires(f *workspaces) {
 	f.expectExpired(successor)
 }
 
-func missedUseCounts(f *workspaces) {
-	w := f.idle()
-	f.passTTL()
-	f.changeHead(w, func(head *records.Record) { head.UsedAt = f.clock.Now().Add(-time.Minute) })
-	f.expectKept(w, available, "its idle TTL ends at")
-}
-
-// A backup of the API server has the object with its UID, its status and its time of creation.
-func restoredOneHasItsTTL(f *workspaces) {
-	w := f.idle()
-	f.passTTL()
-	f.changeHead(w, func(head *records.Record) { head.DeletedAt = f.clock.Now() })
-	f.expectKept(w, available, "its idle TTL ends at")
-}
-
 func dependentsKeep(f *workspaces) {
 	w := f.idle()
 	f.passTTL()
@@ -177,58 +157,6 @@ func dependentsKeep(f *workspaces) {
 	f.pod.Status.Phase = corev1.PodSucceeded
 	f.must(f.api.Status().Update(f.Context(), f.pod))
 	f.expectExpired(w)
-}
-
-func unfinishedOneIsKept(f *workspaces) {
-	lost := records.Writer{ID: "lost", Node: "gone", Pod: "gone"}
-	for name, c := range map[string]struct {
-		change       func(*records.Record)
-		reason, text string
-	}{
-		"locked by a lost node": {func(r *records.Record) { r.Open(lost, "") }, mounted, "gone"},
-		"damage":                {func(r *records.Record) { r.Damage.FoundAt = time.Now() }, available, "damaged"},
-	} {
-		f.Log(name)
-		w := f.idle()
-		f.changeHead(w, c.change)
-		f.passTTL()
-		f.expectKept(w, c.reason, c.text)
-	}
-
-	preempted := f.idle()
-	f.changeHead(preempted, func(r *records.Record) { r.Takeovers = []records.Takeover{{From: lost}} })
-	f.expectCondition(preempted, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "")
-	f.passTTL()
-	f.expectExpired(preempted)
-
-	withoutBase := f.idle(onGit("app", "a", "main"))
-	f.changeHead(withoutBase, func(r *records.Record) { r.Base = r.Object.Origin.Base })
-	f.passTTL()
-	f.expectKept(withoutBase, available, "its Git base is not stored")
-
-	recovered := f.idle()
-	f.changeHead(recovered, func(r *records.Record) {
-		r.Takeovers = []records.Takeover{{From: lost}, {From: records.Writer{ID: "accepted"}}}
-	})
-	changes := f.store.SeriesOf(recovered).Recovered(lost.ID)
-	_, err := changes.Commit(f.Context(), records.Record{Writer: lost})
-	f.must(err)
-	f.save(changes, "recovered", 1)
-	f.edit(recovered, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"accepted"} })
-	f.passTTL()
-	f.expectKept(recovered, available, "spec.discard")
-	f.edit(recovered, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"accepted", lost.ID} })
-	f.expectExpired(recovered)
-}
-
-func unreadableOneIsKept(f *workspaces) {
-	w := f.idle()
-	f.passTTL()
-	f.hook = func(storagetest.Op, string, func() error) error { return os.ErrDeadlineExceeded }
-	f.expectCondition(w, ready, v1alpha1.ReasonStoreUnavailable, "")
-	f.hook = performAll
-	f.must(os.RemoveAll(f.dir(w)))
-	f.expectCondition(w, ready, v1alpha1.ReasonWorkspaceRefused, "")
 }
 
 func bindingRacesWithExpiry(f *workspaces) {

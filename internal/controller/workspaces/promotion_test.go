@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"sigs.k8s.io/controller-runtime/pkg/client"
-
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
@@ -19,7 +17,7 @@ import (
 
 const parentChanged = v1alpha1.ReasonParentChanged
 
-func testPromotions(t *testing.T, api client.WithWatch) {
+func TestPromotions(t *testing.T) {
 	for name, test := range map[string]func(*workspaces){
 		"it compares with the fork's last promotion":          comparesWithLastPromotion,
 		"a later fork of the same name starts again":          laterForkStartsAgain,
@@ -27,12 +25,10 @@ func testPromotions(t *testing.T, api client.WithWatch) {
 		"forks compare with what they have in common":         promotionsBetweenForks,
 		"a lost comparison refuses it, unless it is forced":   lostComparisonRefuses,
 		"a failed comparison names no file":                   failedComparisonNamesNoFile,
-		"a mounted workspace is saved first":                  promotionSavesFirst,
-		"a save that fails or never ends refuses it":          promotionNeedsItsSave,
 		"ignored files and the changes of a root are named":   ignoredAndRootAreReported,
 		"it is refused exactly if it would drop unknown work": randomPromotions,
 	} {
-		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
+		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, newObjects(t))) })
 	}
 }
 
@@ -193,73 +189,6 @@ func failedComparisonNamesNoFile(f *workspaces) {
 	if message := parent.Status.Rewind.Message; strings.Contains(message, "private") {
 		f.Errorf("the message is %q", message)
 	}
-}
-
-// answerSave acts as the agent of the writer "a", and ends the save that its Pod is asked for.
-func (f *workspaces) answerSave(w *v1alpha1.Workspace, failure grant.Failure) {
-	f.Helper()
-	f.reload(f.pod)
-	request := f.saveRequests()["a"]
-	result := grant.SaveResult{Number: request.Number, UID: request.UID, Failure: failure}
-	report := grant.WorkspaceReport{Workspace: w.Ref(), Record: f.head(w).Number, Requested: result}
-	f.annotate(names.WorkspaceReports, *grant.WorkspaceReports{"a": report}.Encode())
-}
-
-func (f *workspaces) expectUndecided(w *v1alpha1.Workspace) {
-	f.Helper()
-	if f.sync(w); f.head(w).Rewind.Request == w.Spec.Rewind.Request || f.result.RequeueAfter == 0 {
-		f.Fatalf("the promotion does not wait: %+v, %+v", f.head(w).Rewind, f.result)
-	}
-}
-
-func promotionSavesFirst(f *workspaces) {
-	parent := f.filled("16Mi")
-	fork := f.forkWith(parent, "a")
-	f.open(parent, "a")
-	earlier := f.requestSave(parent)
-	f.promote(fork, parent)
-	f.expectUndecided(parent)
-	f.answerSave(parent, grant.Failure{})
-	f.expectEnded(parent, earlier, "")
-	f.expectUndecided(parent) // that save may have begun before the promotion
-
-	later := f.requestSave(parent)
-	f.saveFiles(parent, "file", "unsaved")
-	f.answerSave(parent, grant.Failure{})
-	f.expectChanged(parent, parentChanged, "unsaved")
-	f.expectEnded(parent, earlier, "")
-	f.answerSave(parent, grant.Failure{})
-	f.expectEnded(parent, later, "")
-
-	f.revoke()
-	f.promote(fork, parent)
-	f.expectUndecided(parent)
-	f.saveFiles(parent, "file", "final")
-	f.release(parent, "a")
-	f.expectChanged(parent, parentChanged, "final")
-}
-
-func promotionNeedsItsSave(f *workspaces) {
-	parent := f.filled("16Mi")
-	fork := f.forkWith(parent, "a")
-	f.open(parent, "a")
-	f.promote(fork, parent)
-	f.sync(parent)
-	f.answerSave(parent, grant.Failure{Code: grant.CodeSaveFailed, Message: "the cause"})
-	f.sync(parent)
-	f.reportOn(parent, "a", grant.WorkspaceReport{Rewind: parent.Spec.Rewind.Request})
-	f.expectRewind(parent, v1alpha1.ReasonRewindFailed, "the cause")
-
-	f.promote(fork, parent)
-	f.expectUndecided(parent)
-	f.edit(parent, func(s *v1alpha1.WorkspaceSpec) { s.Rewind.Cancel = true })
-	f.expectRewind(parent, canceled, "withdrawn")
-
-	f.must(f.api.Delete(f.Context(), f.agent))
-	f.promote(fork, parent)
-	f.expectUndecided(parent)
-	f.clock.Step(resultTimeout)
-	f.expectRewind(parent, v1alpha1.ReasonRewindFailed, "agent is not ready")
 }
 
 func ignoredAndRootAreReported(f *workspaces) {

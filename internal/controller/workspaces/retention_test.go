@@ -42,7 +42,6 @@ func testRetention(t *testing.T, api client.WithWatch) {
 		"one that is restored before its store waits for that":    restoredBeforeStore,
 		"a new workspace does not choose between two directories": twoDirectoriesAwaitChoice,
 		"a new workspace reads no other directory":                creationReadsLittle,
-		"a failure at each step loses nothing":                    failureAtEachStep,
 		"a snapshot adopts only what it names and owns":           snapshotAdopts,
 		"a stored snapshot reclaims its directory":                snapshotReclaims,
 		"short-lived snapshots are not retained for long":         shortLivedSnapshots,

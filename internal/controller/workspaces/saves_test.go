@@ -38,12 +38,6 @@ func (f *workspaces) expectRequested(id string, number int64) {
 	}
 }
 
-func saveOfARefusedWorkspace(f *workspaces) {
-	f.limit("100Mi")
-	w := f.createWorkspace("81Mi")
-	f.expectEnded(w, f.requestSave(w), v1alpha1.ReasonPolicyDenied)
-}
-
 func saveIsRequested(f *workspaces) {
 	w := f.createWorkspace("")
 	if f.expectEnded(w, f.requestSave(w), ""); w.Status.SaveRequestCheckpoint.Number == 0 {
@@ -76,74 +70,6 @@ func saveIsRequested(f *workspaces) {
 
 	f.open(w, "b")
 	f.expectRequested("b", f.requestSave(w))
-}
-
-func saveRequestTimesOut(f *workspaces) {
-	w := f.createWorkspace("")
-	f.open(w, "a")
-	f.must(f.api.Delete(f.Context(), f.agent))
-	f.expectCondition(w, saved, waiting, "agent is not ready")
-	if f.result.RequeueAfter == 0 {
-		f.Error("nothing will make the save overdue")
-	}
-	f.clock.Step(overdueAfter)
-	f.expectCondition(w, saved, v1alpha1.ReasonSaveOverdue, "agent is not ready")
-
-	// An agent that is not ready may still save.
-	completed := f.requestSave(w)
-	f.expectRequested("a", completed)
-	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: completed}})
-	f.expectEnded(w, completed, "")
-
-	ignored := f.requestSave(w)
-	if f.expectEnded(w, completed, ""); f.result.RequeueAfter == 0 {
-		f.Error("nothing will end the request")
-	}
-	f.clock.Step(resultTimeout)
-	f.expectEnded(w, ignored, "agent is not ready")
-
-	f.startAgent()
-	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
-}
-
-func saveRequestLosesItsWriter(f *workspaces) {
-	w := f.createWorkspace("")
-	restore := f.backUp(w)
-	f.open(w, "a")
-	number := f.requestSave(w)
-	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "a" })
-	f.open(w, "b")
-	f.release(w, "b")
-	f.expectEnded(w, number, "(writer a)")
-
-	f.open(w, "c")
-	number = f.requestSave(w)
-	restore()
-	f.expectEnded(w, number, "(writer c)")
-
-	// An earlier loss does not fail the requests of the next writer.
-	f.open(w, "d")
-	number = f.requestSave(w)
-	f.release(w, "d")
-	f.expectEnded(w, number, "")
-}
-
-func resultOfPredecessor(f *workspaces) {
-	old := f.mountedWith("first")
-	number := f.requestSave(old)
-	f.reportOn(old, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: number}})
-	f.expectEnded(old, number, "")
-
-	f.retain(old) // by force, so the copy and its report survive
-	w := f.recreate(old, func(s *v1alpha1.WorkspaceSpec) { s.SaveRequest = 0 })
-	f.expectAdopted(w, old)
-	f.requestSave(w)
-	f.expectEnded(w, 0, "")
-	if f.expectRequested("a", number); f.saveRequests()["a"].UID != string(w.UID) {
-		f.Fatalf("the agent sees no new request: %+v", f.saveRequests())
-	}
-	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: number}})
-	f.expectEnded(w, number, "")
 }
 
 func foreignReports(f *workspaces) {

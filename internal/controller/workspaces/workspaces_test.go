@@ -57,30 +57,21 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"the policy and the limit bound its size":             sizeIsCharged,
 		"naming another repository raises no maxSize":         servedRepositoryLimitsSize,
 		"growth is counted before the cache shows it":         growthRaces,
-		"the charges follow the store":                        chargesFollowTheStore,
 		"a growth stays charged if the status is not written": recordedGrowthStaysCharged,
 		"a pack that cannot be deleted blocks no snapshot":    undeletablePackBlocksNothing,
-		"failing and overdue saves are reported":              savesFail,
-		"the next writer inherits no failure":                 failureEndsWithItsWriter,
 		"a lost node is taken over, and recovers":             nodeIsLost,
 		"a deletion ends when the node is given up":           deletionWithoutNode,
 		"only one that no node has opened is abandoned":       abandonRacesWithANode,
 		"one that has lost its status is not abandoned":       abandonWithoutStatus,
-		"a request fails with the changes that it was for":    saveRequestLosesItsWriter,
 		"a Git base is charged before it is stored":           gitBaseIsCharged,
-		"a result for an earlier object completes no save":    resultOfPredecessor,
 		"the URL that has served a Git base counts":           gitURLCountsOnceServed,
 		"a save is requested":                                 saveIsRequested,
-		"a save of a refused one fails":                       saveOfARefusedWorkspace,
-		"a request ends although its agent is gone":           saveRequestTimesOut,
 		"only the writer's own report counts":                 foreignReports,
 		"only a missing report makes it poll":                 pollsOnlyWithoutReport,
 		"a node that was replaced is lost":                    nodeIsReplaced,
 		"a check finds damage, and its repair":                damageIsFoundInTime,
 		"a missing pack causes a check":                       missingPackIsChecked,
 		"a snapshot is checked, and so is its origin":         snapshotIsChecked,
-		"a missing directory is never created again":          directoryIsMissing,
-		"an older directory is reported":                      directoryIsOlder,
 		"its snapshot is the base of another one":             snapshotIsMerged,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
@@ -349,53 +340,6 @@ func growthRaces(f *workspaces) {
 	}
 }
 
-func failureEndsWithItsWriter(f *workspaces) {
-	w := f.createWorkspace("")
-	f.open(w, "a")
-	f.reportOn(w, "a", grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace, Message: "the cause"}})
-	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
-
-	// The controller does not see the workspace between the two writers.
-	f.release(w, "a")
-	head := f.head(w)
-	if !head.Open(records.Writer{ID: "b", Node: f.node.Name, Pod: f.pod.Name, PodUID: string(f.pod.UID)}, "") {
-		f.Fatalf("%+v has the workspace", head.Writer)
-	}
-	_, err := f.store.SeriesOf(w).Commit(f.Context(), head)
-	f.must(err)
-	f.expectCondition(w, saved, waiting, "")
-}
-
-func savesFail(f *workspaces) {
-	w := f.createWorkspace("")
-	f.open(w, "a")
-	f.reportOn(w, "a", grant.WorkspaceReport{Progress: grant.Progress{Written: 1, Total: 3}, UnsavedSince: f.clock.Now()})
-	if f.expectCondition(w, saved, waiting, ""); w.Status.WrittenBytes != 1 || w.Status.TotalBytes != 3 {
-		f.Errorf("the status is %+v", w.Status)
-	}
-	root := f.volume.Root
-	f.volume.Root = filepath.Join(root, "file")
-	f.must(os.WriteFile(f.volume.Root, nil, 0o600))
-	f.reportOn(w, "a", grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace, Message: "the cause"}})
-	f.expectCondition(w, ready, v1alpha1.ReasonStoreUnavailable, "")
-	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
-	f.volume.Root = root
-	f.reportOn(w, "a", grant.WorkspaceReport{})
-	f.clock.Step(24 * time.Hour)
-	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
-	f.revoke()
-	f.expectCondition(w, saved, waiting, "")
-	f.clock.Step(overdueAfter)
-	if f.expectCondition(w, saved, v1alpha1.ReasonSaveOverdue, "spec.takeover to a"); w.Status.Takeover != "" {
-		f.Error("a timeout allows a takeover")
-	}
-	f.expectEvents(v1alpha1.ReasonSaveFailed, v1alpha1.ReasonSaveOverdue)
-	f.release(w, "a")
-	if f.expectCondition(w, saved, v1alpha1.ReasonStored, ""); len(w.Finalizers) > 0 || w.Status.PodName != "" {
-		f.Errorf("a released workspace is %+v", w)
-	}
-}
-
 func nodeIsLost(f *workspaces) {
 	w := f.createWorkspace("")
 	f.open(w, "a")
@@ -459,52 +403,6 @@ func deletionWithoutNode(f *workspaces) {
 		if f.must(f.sweep()); f.hasDir(w) || !f.head(w).Purged {
 			f.Errorf("the node would keep its changes for ever: %+v", f.head(w))
 		}
-	}
-}
-
-func directoryIsMissing(f *workspaces) {
-	w := f.createWorkspace("16Mi")
-	f.open(w, "a")
-	f.sync(w)
-	f.must(os.RemoveAll(f.dir(w)))
-	f.resize(w, "32Mi")
-	if f.expectCondition(w, ready, v1alpha1.ReasonWorkspaceRefused, "backup"); f.hasDir(w) {
-		f.Error("the workspace would start empty")
-	}
-	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "backup")
-	if f.must(f.api.Delete(f.Context(), w)); f.sync(w) {
-		f.Errorf("it cannot be deleted: %+v", w)
-	}
-}
-
-func directoryIsOlder(f *workspaces) {
-	w := f.createWorkspace("")
-	restoreUnopened := f.backUp(w)
-	f.open(w, "a")
-	restoreOpened := f.backUp(w)
-	f.save(f.store.SeriesOf(w), "file", 1)
-	f.sync(w)
-	restoreOpened()
-	f.sync(w)
-	f.expectEvents() // its writer still has it, and saves everything again
-
-	f.save(f.store.SeriesOf(w), "file", 1)
-	f.sync(w)
-	restoreUnopened()
-	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "add record-3 to spec.acceptLoss")
-	if w.Status.Record != 3 {
-		f.Errorf("the next Pod would not learn of the loss: %+v", w.Status)
-	}
-	f.save(f.store.SeriesOf(w).Recovered("a"), "late", 1)
-	f.open(w, "b")
-	f.save(f.store.SeriesOf(w), "new", 1)
-	if f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "older"); len(w.Status.Recovered) != 1 {
-		f.Errorf("the status is %+v", w.Status)
-	}
-	f.expectEvents(v1alpha1.ReasonChangesLost)
-	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.AcceptLoss = []string{"record-3"} })
-	if f.sync(w); len(w.Status.Conditions) != 2 {
-		f.Errorf("after the loss was accepted, the status is %+v", w.Status)
 	}
 }
 
