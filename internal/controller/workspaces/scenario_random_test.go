@@ -133,7 +133,8 @@ func (r *randomWorld) checkPlanIsPure(o *v1alpha1.Workspace) {
 	planned := o.DeepCopy()
 	planned.Status = first.status
 	second := makePlan(planned, f)
-	isSame := second.action == first.action && equality.Semantic.DeepEqual(second.status, first.status)
+	isSameAction := second.action == first.action || second.action == expire // which the first plan only announces
+	isSame := isSameAction && equality.Semantic.DeepEqual(second.status, first.status)
 	r.expectThat(isSame && len(second.warnings) == 0, "the plan %+v is followed by %+v", first, second)
 }
 
@@ -158,7 +159,9 @@ func (r *randomWorld) checkNothingIsLost(before *v1alpha1.Workspace, headBefore 
 func (r *randomWorld) checkStatus(o *v1alpha1.Workspace, head records.Record) {
 	status := o.Status
 	r.expectThat(head.IsLockedBy(status.Writer) || !head.IsOpen() && status.Writer == "", "the status shows the writer %q", status.Writer)
-	r.expectThat(slices.Contains(o.Finalizers, v1alpha1.WorkspaceFinalizer) == head.IsOpen(), "the finalizers are %q", o.Finalizers)
+	if o.DeletionTimestamp == nil { // afterwards, the API server accepts no new finalizer
+		r.expectThat(slices.Contains(o.Finalizers, v1alpha1.WorkspaceFinalizer) == head.IsOpen(), "the finalizers are %q", o.Finalizers)
+	}
 	if c := r.copies[status.Writer]; c != nil && meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionSaved) {
 		hasUnsavedWork := c.entry == nil || !c.report.UnsavedSince.IsZero() || c.report.Failure.Code != ""
 		r.expectThat(!hasUnsavedWork, "the copy %+v counts as saved", c)
