@@ -74,7 +74,7 @@ func (r *reconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Resu
 	for _, ended := range endedRequests(w, before) {
 		r.Audit(ended)
 	}
-	writeErr := client.IgnoreNotFound(r.write(ctx, w, before))
+	writeErr := client.IgnoreNotFound(r.write(ctx, w, before, p))
 	return workers.Result(p.requeueAfter, errors.Join(writeErr, p.retryErr))
 }
 
@@ -154,7 +154,7 @@ func (r *reconciler) awaitChanges(w *v1alpha1.Workspace, p plan) {
 }
 
 // write stores a changed status, and keeps the finalizers for as long as a deletion must wait for a writer or a purge.
-func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v1alpha1.WorkspaceStatus) error {
+func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v1alpha1.WorkspaceStatus, p plan) error {
 	if !equality.Semantic.DeepEqual(before, &w.Status) {
 		if err := r.Writer.Status().Update(ctx, w); err != nil {
 			return fmt.Errorf("writing the status: %w", err)
@@ -163,7 +163,7 @@ func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v
 	patch := client.MergeFromWithOptions(w.DeepCopy(), client.MergeFromWithOptimisticLock{})
 	isDeleted := w.DeletionTimestamp != nil
 	awaitsFinalSave := w.Status.Writer != "" && !catalog.TakeoverAllowed(w)
-	if isDeleted && awaitsFinalSave {
+	if isDeleted && (awaitsFinalSave || p.hasUnseenWriter) {
 		return nil
 	}
 	if isDeleted {
