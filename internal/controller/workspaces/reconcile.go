@@ -162,8 +162,9 @@ func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v
 	}
 	patch := client.MergeFromWithOptions(w.DeepCopy(), client.MergeFromWithOptimisticLock{})
 	isDeleted := w.DeletionTimestamp != nil
-	awaitsFinalSave := w.Status.Writer != "" && !catalog.TakeoverAllowed(w)
-	if isDeleted && (awaitsFinalSave || p.hasUnseenWriter) {
+	hasLiveWriter := w.Status.Writer != "" && !catalog.TakeoverAllowed(w)
+	awaitsFinalSave := hasLiveWriter || p.hasUnseenWriter
+	if isDeleted && awaitsFinalSave {
 		return nil
 	}
 	if isDeleted {
