@@ -342,7 +342,7 @@ func namespaceIsDeleted(t *testing.T, c twoNodes, heirs tenants) {
 	}
 	admin := reader{dir: t.TempDir(), kubeconfig: c.first.Kubeconfig()}
 	for _, k := range tasks {
-		admin.until(t, "node-mounts retained list -n "+system, " "+k.pod.Name+" .* NamespaceGone  *20")
+		admin.until(t, "node-mounts retained list -n "+system, " "+k.pod.Name+" .* NamespaceGone  *on request")
 	}
 }
 
