@@ -48,9 +48,10 @@ func nodeStories() map[string]func(*oldNode) {
 			o.installDisk(p)
 			o.podContinues(p)
 		},
-		"a newer journal costs no copy":        newerJournalCostsNoCopy,
-		"a newer copy is refused and kept":     newerCopyIsKept,
-		"a copy outlasts a newer store's head": copyOutlastsNewerHead,
+		"a newer journal costs no copy":          newerJournalCostsNoCopy,
+		"a newer copy is refused and kept":       newerCopyIsKept,
+		"a damaged record costs no unsaved work": damagedRecordCostsNoUnsavedWork,
+		"a copy outlasts a newer store's head":   copyOutlastsNewerHead,
 	}
 }
 
@@ -144,11 +145,14 @@ func (o *oldNode) runPod(without ...string) *pod {
 		p.annotate(map[string]*string{o.n.c.names.Mounts: &o.fixture.Grant})
 		return p
 	}
-	p.ask(slices.DeleteFunc(o.mounts(), func(m grant.Mount) bool { return slices.Contains(without, m.Target) })...)
+	p.ask(o.mountsWithout(without...)...)
 	return p
 }
 
-func (o *oldNode) mounts() []grant.Mount { return grant.Decode(o.fixture.Grant).Mounts }
+// mountsWithout returns the fixture's grant, without these targets.
+func (o *oldNode) mountsWithout(targets ...string) []grant.Mount {
+	return slices.DeleteFunc(grant.Decode(o.fixture.Grant).Mounts, func(m grant.Mount) bool { return slices.Contains(targets, m.Target) })
+}
 
 // awaitTargets waits until the Pod's status has these mounts, and compares their files.
 func (o *oldNode) awaitTargets(p *pod, targets ...string) {
@@ -176,7 +180,7 @@ func (o *oldNode) mustFinishSaves() {
 
 // workspaceID returns the ID in the store of the workspace at a target.
 func (o *oldNode) workspaceID(target string) string {
-	mounts := o.mounts()
+	mounts := o.mountsWithout()
 	_, id, _ := strings.Cut(mounts[slices.IndexFunc(mounts, func(m grant.Mount) bool { return m.Target == target })].Workspace, "@")
 	return id
 }
@@ -206,9 +210,9 @@ func (o *oldNode) mustHaveSaved() {
 }
 
 // rewriteRecords edits JSON files of the node, and returns a function that undoes that.
-func (o *oldNode) rewriteRecords(pattern string, changes map[string]any) (undo func()) {
+func (o *oldNode) rewriteRecords(paths []string, changes map[string]any) (undo func()) {
 	originals := map[string][]byte{}
-	for _, path := range o.glob(pattern) {
+	for _, path := range paths {
 		original, err := os.ReadFile(path)
 		must(o.t, err)
 		originals[path] = original
@@ -229,7 +233,7 @@ func newerJournalCostsNoCopy(o *oldNode) {
 	p := o.runPod()
 	o.installDisk(p)
 	o.mountCopies()
-	o.rewriteRecords("journal/*.json", map[string]any{"version": 1000, "mounts": "are listed elsewhere"})
+	o.rewriteRecords(o.glob("journal/*.json"), map[string]any{"version": 1000, "mounts": "are listed elsewhere"})
 	newer := readJSON(o.t, o.glob("journal/*.json")[0])
 	o.runAgent()
 	o.n.agent.WaitForLog(newerMessage)
@@ -244,31 +248,51 @@ func newerJournalCostsNoCopy(o *oldNode) {
 func newerCopyIsKept(o *oldNode) {
 	p := o.runPod()
 	o.installDisk(p)
-	upgrade := o.rewriteRecords("cow/copies/*/copy.json", map[string]any{"version": 1000, "size": "is stored elsewhere"})
+	upgrade := o.rewriteRecords(o.glob("cow/copies/*/copy.json"), map[string]any{"version": 1000, "size": "is stored elsewhere"})
 	copies := filepath.Join(o.n.Root, "cow/copies")
 	before := listFiles(o.t, copies)
+	o.discardAndEnd(p, newerMessage, "copy", "fork", "w")
+	mustHaveSameFiles(o.t, "the directory of copies", listFiles(o.t, copies), before)
+	upgrade()
+	o.mustFinishSaves()
+}
+
+func damagedRecordCostsNoUnsavedWork(o *oldNode) {
+	p := o.runPod()
+	o.installDisk(p)
+	var records []string
+	for _, marker := range o.glob("cow/copies/*/unsaved") {
+		records = append(records, filepath.Join(filepath.Dir(marker), "copy.json"))
+	}
+	repair := o.rewriteRecords(records, map[string]any{"size": "garbage"})
+	o.discardAndEnd(p, "damaged", "fork", "w")
+	repair()
+	o.mustFinishSaves()
+}
+
+// discardAndEnd runs an agent that must refuse the targets with this message. It then requests the discard of their
+// copies, deletes the Pod, and kills the agent.
+func (o *oldNode) discardAndEnd(p *pod, message string, targets ...string) {
 	o.runAgent()
 	await.Until(o.t, "the Pod's status", func() bool { return p.ready() != nil })
 	st := p.ready()
 	var discards grant.Discards
 	for _, c := range st.Copies {
-		discards = append(discards, c.Discard())
-	}
-	for _, m := range o.mounts() {
-		if !strings.Contains(st.Messages[m.Target], newerMessage) || len(discards) != len(o.mounts()) {
-			o.t.Fatalf("the status is %+v", st)
+		if slices.Contains(targets, c.Target) && strings.Contains(st.Messages[c.Target], message) {
+			discards = append(discards, c.Discard())
 		}
 	}
+	if len(discards) != len(targets) {
+		o.t.Fatalf("the status is %+v", st)
+	}
 	p.annotate(map[string]*string{o.n.c.names.Discards: discards.Encode()})
-	p.awaitStatus(p.ask(o.mounts()[:1]...)) // so it has seen the discards
+	// The status of a new grant shows that the agent has seen the discards.
+	p.awaitStatus(p.ask(o.mountsWithout("fork")...))
 	must(o.t, p.ctr.Stop())
 	p.remove() // by force, because the agent holds up the end of a Pod whose workspaces are not saved
 	p.tornDown()
 	p.forgotten()
 	o.n.agent.Kill()
-	mustHaveSameFiles(o.t, "the directory of copies", listFiles(o.t, copies), before)
-	upgrade()
-	o.mustFinishSaves()
 }
 
 func copyOutlastsNewerHead(o *oldNode) {
