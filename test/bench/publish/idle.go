@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -36,7 +38,7 @@ func busyCores() (float64, error) {
 	if err != nil {
 		return 0, err
 	}
-	time.Sleep(sampleTime)
+	await.Expiry(sampleTime)
 	after, err := busyTicks()
 	return (after - before) / ticksPerSecond / sampleTime.Seconds(), err
 }
