@@ -98,7 +98,10 @@ func (r *Reconciler) tombstoneFor(ctx context.Context, dir catalog.Directory, na
 // PurgeIfRequested purges the directory of an object that is being deleted, if its user has asked for that or if it is a
 // temporary workspace. If forks need the directory, a requested purge returns ErrHasForks. That of a temporary workspace
 // is only marked then, so that its object can go.
-func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) error {
+//
+// seenWriter is the workspace's writer that the caller has decided not to wait for. If another holds the lock, nothing
+// is purged, and the caller must retry.
+func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object, seenWriter string) error {
 	id := catalog.StoreID(o)
 	if id == "" || !isPurgedAtDeletion(o) {
 		return nil
@@ -118,6 +121,8 @@ func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) erro
 		return r.purgeLost(ctx, o, dir)
 	case !isPurgedWith(o, dir):
 		return nil
+	case hasUnseenWriter(o, dir.Head, seenWriter):
+		return errors.New("the purge waits, because the workspace has a writer that its status does not show yet")
 	case isRequested:
 		return r.Purge(ctx, dir)
 	}
@@ -127,6 +132,11 @@ func (r *Reconciler) PurgeIfRequested(ctx context.Context, o client.Object) erro
 	marked := dir.Head
 	marked.DeletedAt = r.Clock.Now().UTC()
 	return r.commit(ctx, &dir, marked, "recording the deletion")
+}
+
+func hasUnseenWriter(o client.Object, head records.Record, seenWriter string) bool {
+	w, isWorkspace := o.(*v1alpha1.Workspace)
+	return isWorkspace && w.Prepared() && head.IsOpen() && head.Writer.ID != seenWriter
 }
 
 // isPurgedWith reports whether the store agrees that the deletion of an object purges a directory. A forged status could

@@ -37,7 +37,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Resu
 	case apierrors.IsNotFound(err):
 		return ctrl.Result{}, nil
 	case s.DeletionTimestamp != nil:
-		if err := r.Retention.PurgeIfRequested(ctx, s); err != nil {
+		if err := r.Retention.PurgeIfRequested(ctx, s, ""); err != nil {
 			return workers.Result(0, err)
 		}
 		return workers.Result(0, r.writeMetadata(ctx, s))

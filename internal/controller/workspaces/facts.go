@@ -21,8 +21,7 @@ import (
 // facts is what a reconcile knows about a workspace, besides the object.
 type facts struct {
 	now time.Time
-	// unreadErr is why the workspace is not prepared, or why the API server could not be read. No other fact is valid then,
-	// except for a head that is not the zero value.
+	// unreadErr is why the workspace is not prepared, or why the API server could not be read. No other fact is valid then.
 	unreadErr error
 	// gitCheckoutSize is catalog.Catalog.GitCheckoutSize.
 	gitCheckoutSize int64

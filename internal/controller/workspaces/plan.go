@@ -39,8 +39,8 @@ type plan struct {
 	needsRewindWorker, needsDropWorker bool
 	poll                               poll
 	idle                               idleState
-	// hasUnseenWriter is true if a writer holds the lock, and the status could not be updated to show that writer.
-	hasUnseenWriter bool
+	// seenWriter is the last writer that the status takes into account. A purge waits for any other.
+	seenWriter string
 	// requeueAfter is when to reconcile without an event, or 0 for never.
 	requeueAfter time.Duration
 	// retryErr is a failure that is retried with a backoff, as one of the API server is.
@@ -69,7 +69,10 @@ func makePlan(w *v1alpha1.Workspace, f facts) plan {
 			break
 		}
 	}
-	p.status = p.w.Status
+	p.status, p.seenWriter = p.w.Status, f.head.Writer.ID
+	if f.unreadErr != nil || f.headErr != nil {
+		p.seenWriter = p.status.Writer
+	}
 	return p.plan
 }
 
@@ -77,7 +80,7 @@ func makePlan(w *v1alpha1.Workspace, f facts) plan {
 func (p *planner) steps() []func() {
 	switch {
 	case p.unreadErr != nil:
-		return []func(){p.reportUnreadFacts, p.conclude}
+		return []func(){func() { p.block(p.unreadErr) }, p.conclude}
 	case p.headErr != nil:
 		return []func(){p.reportUnreadableHead, p.planWriterRequest, p.conclude}
 	case catalog.HasReason(p.outcomes[reclaim], v1alpha1.ReasonAdoptionNotAllowed):
@@ -171,12 +174,6 @@ func (p *planner) forgetDirectory() {
 	meta.RemoveStatusCondition(&p.w.Status.Conditions, v1alpha1.ConditionSaved)
 	p.w.Status = v1alpha1.WorkspaceStatus{Conditions: p.w.Status.Conditions}
 	p.block(p.outcomes[reclaim])
-}
-
-// reportUnreadFacts leaves the status as it is, except for the condition Ready.
-func (p *planner) reportUnreadFacts() {
-	p.block(p.unreadErr)
-	p.hasUnseenWriter = p.head.IsOpen() && p.head.Writer.ID != p.w.Status.Writer
 }
 
 // isHeadLost reports whether the directory is missing or its head is damaged, so that no save can follow.

@@ -162,13 +162,12 @@ func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v
 	}
 	patch := client.MergeFromWithOptions(w.DeepCopy(), client.MergeFromWithOptimisticLock{})
 	isDeleted := w.DeletionTimestamp != nil
-	hasLiveWriter := w.Status.Writer != "" && !catalog.TakeoverAllowed(w)
-	awaitsFinalSave := hasLiveWriter || p.hasUnseenWriter
+	awaitsFinalSave := w.Status.Writer != "" && !catalog.TakeoverAllowed(w)
 	if isDeleted && awaitsFinalSave {
 		return nil
 	}
 	if isDeleted {
-		err := r.retention.PurgeIfRequested(ctx, w)
+		err := r.retention.PurgeIfRequested(ctx, w, p.seenWriter)
 		if errors.Is(err, retention.ErrHasForks) { // the status names them, and the end of each causes a reconcile
 			return nil
 		}

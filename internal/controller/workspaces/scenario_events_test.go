@@ -57,8 +57,8 @@ func (w *world) allEvents() map[string]eventFunc {
 		// The cluster and the store.
 		"node":   w.setNode,                  // NODE ready|not-ready|out-of-service|deleted
 		"agent":  w.setAgent,                 // NODE ready|not-ready|terminating|deleted
-		"api":    w.setAPIFault,              // up|nodes|pods: reads of Nodes or writes to Pods fail
-		"store":  w.changeStore,              // up|down|read-only|full|flaky|backed-up|restored|emptied|replaced
+		"api":    w.setAPIFault,              // up|nodes|pods|pod-reads: reads of Nodes, or writes or reads of Pods, fail
+		"store":  w.changeStore,              // up|down|read-only|full|flaky|flaky-read|backed-up|restored|emptied|replaced
 		"record": w.onWorkspace(w.commitTo),  // WORKSPACE FIELDS: commits what no other event does
 		"work":   w.onWorkspace(w.runWorker), // WORKSPACE: the history worker runs
 		"wait":   w.wait,                     // DURATION
@@ -391,7 +391,7 @@ func (w *world) setAgent(node string, words []string) error {
 }
 
 func (w *world) setAPIFault(kind string, _ []string) error {
-	w.failingKind = w.oneOf(kind, "up", "nodes", "pods")
+	w.failingKind = w.oneOf(kind, "up", "nodes", "pods", "pod-reads")
 	return nil
 }
 
@@ -412,7 +412,7 @@ func (w *world) changeStore(change string, _ []string) error {
 		w.settings.Generation++
 		w.restart()
 	default:
-		w.storeFault = w.oneOf(change, "up", "down", "read-only", "full", "flaky")
+		w.storeFault = w.oneOf(change, "up", "down", "read-only", "full", "flaky", "flaky-read")
 	}
 	return nil
 }

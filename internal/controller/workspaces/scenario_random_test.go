@@ -76,7 +76,7 @@ func (r *randomWorld) nextEvent() string {
 		"set app size=COUNTGi", r.pick("delete app", "delete app purge", "set app idleTTLSeconds=3600"),
 		"node NODE "+r.pick("ready", "ready", "not-ready", "out-of-service", "deleted"),
 		"agent NODE "+r.pick("ready", "ready", "not-ready", "deleted"), "reply NODE "+r.pick("present", "missing"),
-		"store up", "store "+r.pick("down", "read-only", "full", "flaky"), "api "+r.pick("up", "up", "nodes", "pods"),
+		"store up", "store "+r.pick("down", "read-only", "full", "flaky", "flaky-read"), "api "+r.pick("up", "up", "nodes", "pods", "pod-reads"),
 		"wait "+r.pick("30s", "10m", "2h"),
 	))
 }

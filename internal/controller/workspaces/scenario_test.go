@@ -159,6 +159,9 @@ func (w *world) getWithFaults(ctx context.Context, c client.WithWatch, key clien
 	if _, isNode := o.(*corev1.Node); isNode && w.failingKind == "nodes" {
 		return errTimeout
 	}
+	if _, isPod := o.(*corev1.Pod); isPod && w.failingKind == "pod-reads" {
+		return errTimeout
+	}
 	return c.Get(ctx, key, o)
 }
 
@@ -178,6 +181,9 @@ func (w *world) performWithFaults(op storagetest.Op, _ string, perform func() er
 	case w.storeFault == "down", w.storeFault == "read-only" && isWrite:
 		return errTimeout
 	case w.storeFault == "flaky" && op == storagetest.Create: // only once
+		w.storeFault = "up"
+		return errTimeout
+	case w.storeFault == "flaky-read" && !isWrite:
 		w.storeFault = "up"
 		return errTimeout
 	case w.storeFault == "full" && op == storagetest.Create:
