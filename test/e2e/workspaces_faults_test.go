@@ -43,13 +43,23 @@ func TestWorkspacesInABucketLoseNothing(t *testing.T) {
 //soak:only workspaces
 func TestWorkspacesLoseNothing(t *testing.T) {
 	c := newTwoNodes(t, pythonPackages(t))
-	run := c.runner(t)
-	run("the claim has hard links", func(t *testing.T, c twoNodes) {
+	c.runner(t)("the claim has hard links", func(t *testing.T, c twoNodes) {
 		wantMatch(t, fmt.Sprint(c.first.verify(t, 0, "--probe")), "hard links node-1 ok", "hard links node-2 ok")
 	})
+	c.runClaimsAndExports(t)
+	c.runFaults(t, append(commonFaults(), furtherFaults()...))
+}
+
+//soak:only workspaces
+func TestClaimsAndExportsNeedNoSharedVolume(t *testing.T) {
+	c, _ := newTwoNodesWithBucket(t, pythonPackages(t))
+	c.runClaimsAndExports(t)
+}
+
+func (c twoNodes) runClaimsAndExports(t *testing.T) {
+	run := c.runner(t)
 	run("claims move from gVisor to runc", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, gvisor, "") })
 	run("Pods export, but only their own user's", exportsInsideTheCluster)
-	c.runFaults(t, append(commonFaults(), furtherFaults()...))
 }
 
 // faultStep is a subtest whose workspaces continue in the heirs.

@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/test/vm"
 )
 
-//soak:only mounts
+//soak:only versions
 func TestNFSExportsAreMountedSurviveOutagesAndAreRevoked(t *testing.T) {
 	t.Log(runServed(t, roleStory))
 }
@@ -23,7 +23,7 @@ func runServed(t testing.TB, role string) string {
 	return run(t, []string{roleServed, role}, server(t), "nfsd", "nfsv4", "loop", "overlay")
 }
 
-//soak:only mounts
+//soak:only versions
 func TestKernelWithoutModulesRejectsOnlyTheGrantsThatNeedThem(t *testing.T) {
 	files := map[string]string{loopModule: module(t, "drivers/block/loop.ko")}
 	add(t, files, "/", mkfs)

@@ -72,7 +72,7 @@ func printFacts() error {
 
 // A kernel older than 5.12 has no mount_setattr.
 //
-//soak:only mounts
+//soak:only versions
 func TestOldKernelIsDetected(t *testing.T) {
 	for kernel, want := range map[string]verify.Status{"5.10": verify.Fail, "6.1": verify.OK} {
 		f := factsOn(t, kernel)

@@ -31,7 +31,7 @@ const (
 // As on Amazon Linux 2023, the default of EKS: SELinux is on and permissive, and
 // containerd labels no container.
 //
-//soak:only mounts
+//soak:only versions
 func TestMountsWorkWithSELinuxAndUnlabelledContainers(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {

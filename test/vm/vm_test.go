@@ -61,7 +61,7 @@ func printEnvironment() {
 	fmt.Println("fuse", strings.Contains(string(filesystems), "fuse"), err)
 }
 
-//soak:only mounts
+//soak:only versions
 func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
@@ -95,7 +95,7 @@ func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	}
 }
 
-//soak:only mounts
+//soak:only versions
 func TestAMachineThatDoesNotBootIsAnErrorWithItsConsole(t *testing.T) {
 	kernelDir := assets.Path(t, "kernels", "5.10")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
