@@ -46,13 +46,15 @@ func newRootWorld(t *testing.T) rootWorld {
 	w := rootWorld{newSDKWorld(t)}
 	startRegistries(t)
 	importRootImage(t, w.Node)
-	w.service.env = append(w.service.env, "REGISTRY="+rootRegistry)
-	for _, commands := range codeBlocks(t, rootPage, "sh") {
-		if strings.Contains(commands, "patch mountpolicy") {
-			w.admin.do(t, strings.ReplaceAll(commands, "docker.io/library", rootRegistry))
-		}
-	}
+	w.allowRoots(t, ".")
 	return w
+}
+
+// allowRoots changes the policy as the root's page of a checkout does.
+func (w *sdkWorld) allowRoots(t *testing.T, checkout string) {
+	t.Helper()
+	w.service.env = append(w.service.env, "REGISTRY="+rootRegistry)
+	w.admin.do(t, strings.ReplaceAll(commandsWith(t, checkout+"/"+rootPage, "patch mountpolicy"), "docker.io/library", rootRegistry))
 }
 
 func importRootImage(t *testing.T, n *node.Node) {

@@ -32,7 +32,7 @@ type sdkWorld struct {
 }
 
 func newSDKWorld(t *testing.T) sdkWorld {
-	w := sdkWorld{userKey: rand.Text()}
+	var w sdkWorld
 	w.world = newWorld(t, setup{workers: true, bare: true, node: func(o *node.Options) { w.disk = o.Dir }})
 	w.bucket = startBucketStore(t)
 	w.store = w.bucket
@@ -41,17 +41,25 @@ func newSDKWorld(t *testing.T) sdkWorld {
 	importSandboxd(t, w.Node)
 	tag(t, w.Node, agentImage, releasedImage)
 	w.offerGVisor(t)
+	w.createService(t, ".")
+	return w
+}
+
+// createService follows the examples and the pages of a checkout, whose path is relative to the repository.
+func (w *sdkWorld) createService(t *testing.T, checkout string) {
+	t.Helper()
 	w.agentSandbox(t)
+	w.userKey = rand.Text()
 	w.admin = reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig(), timeout: 30 * time.Minute, env: []string{
 		"USER_KEY=" + w.userKey, "PYTHONDONTWRITEBYTECODE=1", "ADMIN_KUBECONFIG=" + w.Kubeconfig(),
 	}}
 	w.admin.do(t, `kubectl create namespace coding-agent
-kubectl apply -f "$REPOSITORY/examples/coding-agent/policy.yaml" -f "$REPOSITORY/examples/coding-agent/account.yaml"`)
-	w.admin.do(t, commandsWith(t, "docs/reference/sandboxes.md", "openssl genrsa"))
-	tokenKey := w.admin.do(t, commandsWith(t, sdkPage, "export NODE_MOUNTS_TOKEN_KEY")+"\nprintenv NODE_MOUNTS_TOKEN_KEY")
+cd "$REPOSITORY/`+checkout+`/examples/coding-agent"
+kubectl apply -f policy.yaml -f account.yaml`)
+	w.admin.do(t, commandsWith(t, checkout+"/docs/reference/sandboxes.md", "openssl genrsa"))
+	tokenKey := w.admin.do(t, commandsWith(t, checkout+"/"+sdkPage, "export NODE_MOUNTS_TOKEN_KEY")+"\nprintenv NODE_MOUNTS_TOKEN_KEY")
 	w.admin.env = append(w.admin.env, "NODE_MOUNTS_TOKEN_KEY="+tokenKey)
 	w.service = w.admin.saveKubeconfig(t, "coding-agent", "coding-agent")
-	return w
 }
 
 // addNode joins a second node, which has the same images.

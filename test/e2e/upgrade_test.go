@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -15,25 +16,29 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
-// previousEnv is the directory that tools/previous-version builds, with previousImage.
-const previousEnv, previousImage = "NODE_MOUNTS_PREVIOUS", "ghcr.io/datalayer/node-mounts:previous"
+// previousImage is built by tools/previous-version.
+const previousImage = "ghcr.io/datalayer/node-mounts:previous"
 
 // upgradeWorld has two nodes, and begins with the previous version.
 type upgradeWorld struct {
 	twoNodes
-	laptop *laptop
-	tools  pushedImage
+	// previous is the directory that tools/previous-version has built.
+	previous string
+	service  *upgradeService
+	laptop   *laptop
+	tools    pushedImage
 	// user has the previous CLI throughout.
 	user reader
 }
 
 // TestUpgradeUnderLoad checks the promises of docs/explanation/compatibility.md. It has every kind but nfs, for
-// which the nodes' kernel may have no client.
+// which the nodes' kernel may have no client. Set UPGRADE_FROM to start from another revision than the last release.
 //
 //soak:only operations
 func TestUpgradeUnderLoad(t *testing.T) {
@@ -41,6 +46,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	defer c.logIfFailed(t)
 	pods := []*busyPod{c.runBusyPod(t, c.first, "ada", "", "ada"), c.runBusyPod(t, c.second, "bob", gvisor, "bob")}
 	c.storeWork(t, pods[0], "by-previous")
+	c.service = c.startService(t)
 
 	upgrade := append(upgradeArgs(), testNodeValues()...)
 	c.changeVersion(t, pods, agentImage, upgrade...)
@@ -51,6 +57,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	c.wantWork(t, pods[0], "by-current")
 
 	c.changeVersion(t, pods, agentImage, upgrade...)
+	c.service.finish(t)
 	for _, p := range pods {
 		c.finish(t, p)
 	}
@@ -74,29 +81,29 @@ func TestUpgradeUnderLoad(t *testing.T) {
 }
 
 func newUpgradeWorld(t *testing.T) *upgradeWorld {
-	previous := os.Getenv(previousEnv)
-	if previous == "" {
-		t.Fatal("run `make soak-upgrade`, which builds the previous version and sets " + previousEnv)
-	}
+	previous := assets.Path(t, "previous-version")
+	commands := previous + "/bin/linux-" + runtime.GOARCH
 	w := withGitServer(t, newWorld(t, setup{bare: true, workers: true}))
-	c := &upgradeWorld{twoNodes: twoNodes{first: w, second: &cowWorld{world: w.join(t)}}}
-	c.user = reader{kubeconfig: w.Kubeconfig(), env: []string{"PATH=" + previous + ":" + os.Getenv("PATH")}}
+	c := &upgradeWorld{previous: previous, twoNodes: twoNodes{first: w, second: &cowWorld{world: w.join(t)}}}
+	c.user = reader{kubeconfig: w.Kubeconfig(), env: []string{"PATH=" + commands + ":" + os.Getenv("PATH")}}
 	w.offerGVisor(t)
 	c.second.configureGVisor(t, noDentryCache)
-	for _, n := range []*cowWorld{c.first, c.second} {
-		must(t, n.Import(within(t, 2*time.Minute), previous+"/image.tar"))
+	for _, n := range []*node.Node{c.first.Node, c.second.Node} {
+		importImage(t, n, previous+"/bin/image-"+runtime.GOARCH+".tar")
+		importImage(t, n, previous+"/bin/root-image-"+runtime.GOARCH+".tar")
+		importSandboxd(t, n)
 	}
 	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
 	c.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
-	c.laptop = &laptop{world: w.world, relay: net.JoinHostPort(w.Address(), relayPort), commands: previous}
+	c.laptop = &laptop{world: w.world, relay: net.JoinHostPort(w.Address(), relayPort), commands: commands}
 	c.createSources(t)
 
 	provision(t, w.Node) // for the relay's state
 	host(t, w.Node, "mkdir", "-m", "777", "/srv/"+release+"-relay")
 	repository, version, _ := strings.Cut(previousImage, ":")
-	w.mustHelm(t, slices.Concat([]string{"install", helmRelease, previous + "/chart", "--wait"}, setFlags(w.gitValues()...), setFlags(
+	w.mustHelm(t, slices.Concat([]string{"install", helmRelease, previous + "/charts/node-mounts", "--wait"}, setFlags(w.gitValues()...), setFlags(
 		"image.repository="+repository, "image.tag="+version, "image.pullPolicy=Never", "apiServer.port=443",
-		"profile=sandboxes", "sharedVolume.claimName="+claimName, "holders.linger=1s",
+		"profile=sandboxes", guardClaims, "sharedVolume.claimName="+claimName, "holders.linger=1s",
 		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+c.s3.Endpoint, "kinds.bucket.region="+c.s3.Region, "kinds.bucket.ports={"+s3Port+"}",
 		"kinds.bridge.enabled=true", "relay.deploy=true", `relay.nodeSelector.kubernetes\.io/hostname=`+w.Name(), "relay.extraArgs={--url=ws://"+c.laptop.relay+"}",
 		"relay.host="+w.Address(), "relay.port="+relayPort, "relay.allowInsecure=true"))...)
@@ -128,8 +135,10 @@ func (c *upgradeWorld) cli(t *testing.T, format string, args ...any) {
 }
 
 // changeVersion runs Helm, and grants and revokes until all components have the image. No other mount may change.
+// The service works meanwhile.
 func (c *upgradeWorld) changeVersion(t *testing.T, pods []*busyPod, image string, args ...string) {
 	t.Helper()
+	c.service.call(t, "start")
 	start, rounds := time.Now(), 0
 	helm := helmCommand(t, append(args, "--kubeconfig", c.first.Kubeconfig())...)
 	helm.Stderr = t.Output()
@@ -149,6 +158,7 @@ func (c *upgradeWorld) changeVersion(t *testing.T, pods []*busyPod, image string
 	}))
 	must(t, helm.Wait())
 	t.Logf("helm %s took %s, with %d grants and revocations on each node", args[0], time.Since(start).Round(time.Second), rounds)
+	c.service.call(t, "stop")
 	for _, p := range pods {
 		p.awaitProgress(t, 10)
 		p.on.awaitStatus(t, p.pod, isMounted)
