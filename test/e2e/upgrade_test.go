@@ -40,7 +40,7 @@ type upgradeWorld struct {
 // TestUpgradeUnderLoad checks the promises of docs/explanation/compatibility.md. It has every kind but nfs, for
 // which the nodes' kernel may have no client. Set UPGRADE_FROM to start from another revision than the last release.
 //
-//soak:only operations
+//soak:only versions
 func TestUpgradeUnderLoad(t *testing.T) {
 	c := newUpgradeWorld(t)
 	defer c.logIfFailed(t)

@@ -60,7 +60,7 @@ func (b benchmark) publish(ctx context.Context, docs string, sample loadSampler)
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(inbox)
+	defer func() { _ = os.RemoveAll(inbox) }() // a leftover in the temporary directory is harmless
 	cmd := exec.CommandContext(ctx, b.command[0], b.command[1:]...)
 	cmd.Env = append(os.Environ(), results.InboxEnv+"="+inbox)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
