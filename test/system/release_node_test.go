@@ -50,6 +50,7 @@ func nodeStories() map[string]func(*oldNode) {
 		},
 		"a newer journal costs no copy":          newerJournalCostsNoCopy,
 		"a newer copy is refused and kept":       newerCopyIsKept,
+		"a newer copy keeps its mounts":          newerCopyKeepsItsMounts,
 		"a damaged record costs no unsaved work": damagedRecordCostsNoUnsavedWork,
 		"a copy outlasts a newer store's head":   copyOutlastsNewerHead,
 	}
@@ -240,8 +241,8 @@ func newerJournalCostsNoCopy(o *oldNode) {
 	o.awaitTargets(p, "copy", "fork", "w")
 	setAside := filepath.Join(o.n.Root, "journal", p.UID+".json.unreadable")
 	mustKeepFields(o.t, "the newer record", newer, readJSON(o.t, setAside))
-	must(o.t, os.Remove(setAside))
 	p.delete()
+	await.Until(o.t, "the newer record to go with its Pod", func() bool { return len(o.glob("journal/"+p.UID+"*")) == 0 })
 }
 
 // newerCopyIsKept rolls the agent back, discards the copies, ends their Pod, and upgrades the agent again.
@@ -249,12 +250,46 @@ func newerCopyIsKept(o *oldNode) {
 	p := o.runPod()
 	o.installDisk(p)
 	upgrade := o.rewriteRecords(o.glob("cow/copies/*/copy.json"), map[string]any{"version": 1000, "size": "is stored elsewhere"})
-	copies := filepath.Join(o.n.Root, "cow/copies")
-	before := listFiles(o.t, copies)
+	listCopies := func() (lines []string) {
+		for _, dir := range o.glob("cow/copies/*") {
+			lines = append(lines, listFiles(o.t, dir)...)
+		}
+		return slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, `"granted" `) })
+	}
+	before := listCopies()
 	o.discardAndEnd(p, newerMessage, "copy", "fork", "w")
-	mustHaveSameFiles(o.t, "the directory of copies", listFiles(o.t, copies), before)
+	mustHaveSameFiles(o.t, "the directory of copies", listCopies(), before)
 	upgrade()
 	o.mustFinishSaves()
+}
+
+// newerCopyKeepsItsMounts rolls the agent back under a running Pod, revokes a copy, and upgrades the agent again.
+func newerCopyKeepsItsMounts(o *oldNode) {
+	p := o.runPod()
+	o.installDisk(p)
+	o.runAgent()
+	o.awaitTargets(p, "copy", "fork", "w")
+	o.n.agent.Kill()
+	upgrade := o.rewriteRecords(o.glob("cow/copies/*/copy.json"), map[string]any{"version": 1000, "size": "is stored elsewhere"})
+	o.runAgent()
+	await.Until(o.t, "the failures", func() bool { return len(p.ready().Failed) == 3 })
+	for target, message := range p.ready().Messages {
+		if !strings.Contains(message, newerMessage) {
+			o.t.Errorf("the message of %s is %q", target, message)
+		}
+		o.fixture.mustShow(o.t, filepath.Join(p.VolumePath(), target), target)
+	}
+
+	p.awaitStatus(p.ask(o.mountsWithout("copy")...))
+	o.n.agent.Stop()
+	if markers := o.glob("cow/copies/*/granted"); len(markers) != 2 {
+		o.t.Errorf("after one of three copies is revoked, these need no new check of access: %q", markers)
+	}
+	upgrade()
+	o.runAgent()
+	p.awaitStatus(p.ask(o.mountsWithout()...))
+	o.awaitTargets(p, "copy", "fork", "w")
+	p.delete()
 }
 
 func damagedRecordCostsNoUnsavedWork(o *oldNode) {

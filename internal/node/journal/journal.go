@@ -172,8 +172,9 @@ var uidPattern = regexp.MustCompile(`\A[A-Za-z0-9][A-Za-z0-9-]{0,127}\z`)
 func ValidUID(uid string) bool { return uidPattern.MatchString(uid) }
 
 const (
-	suffix     = ".json"
-	tempPrefix = ".new-"
+	suffix           = ".json"
+	unreadableSuffix = ".unreadable"
+	tempPrefix       = ".new-"
 )
 
 // Store is the directory of records. The records of different Pods may be written concurrently.
@@ -201,7 +202,7 @@ func (s *Store) Close() { lockfile.Release(s.lockFile) }
 // Load returns all readable records. It renames each unreadable record to *.unreadable and reports
 // it in the error; the agent then knows that Pod only by its tree.
 func (s *Store) Load() ([]Pod, error) {
-	return s.readAll(os.Remove, func(path string) error { return os.Rename(path, path+".unreadable") })
+	return s.readAll(os.Remove, func(path string) error { return os.Rename(path, path+unreadableSuffix) })
 }
 
 // Read returns all readable records, and modifies no file. It is for binaries that may be older than the records.
@@ -333,13 +334,15 @@ func write(file string, b []byte) error {
 	return err
 }
 
-// Remove deletes the Pod's record. A missing record is not an error.
+// Remove deletes the Pod's record, and one that Load has set aside. A missing record is not an error.
 func (s *Store) Remove(uid string) error {
 	if !ValidUID(uid) {
 		return fmt.Errorf("journal: %q cannot name a record", uid)
 	}
-	if err := os.Remove(s.path(uid)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("removing the journal of Pod %s: %w", uid, err)
+	for _, path := range []string{s.path(uid) + unreadableSuffix, s.path(uid)} {
+		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("removing the journal of Pod %s: %w", uid, err)
+		}
 	}
 	return nil
 }

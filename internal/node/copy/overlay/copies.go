@@ -109,14 +109,18 @@ func (s *Copies) ofPod(uid string) []*Copy {
 	return slices.DeleteFunc(s.All(), func(c *Copy) bool { return podOf(c.name) != uid })
 }
 
-// Find returns the Pod's copy with this ID. Errors: ErrNoCopy.
+// Find returns the Pod's copy with this ID. Errors: ErrNoCopy, or errNewer if it may be one whose ID cannot be read.
 func (s *Copies) Find(podUID, id string) (*Copy, error) {
+	err := ErrNoCopy
 	for _, c := range s.ofPod(podUID) {
 		if rec := c.Record(); rec.Exists() && rec.ID == id {
 			return c, nil
 		}
+		if c.newer != nil {
+			err = errNewer
+		}
 	}
-	return nil, ErrNoCopy
+	return nil, err
 }
 
 // Describe returns the copies of a Pod, sorted by target and ID.

@@ -23,11 +23,13 @@ const (
 // recordVersion is the format of a copy: its record, its markers and its image. Raise it with any change that older
 // agents must not ignore. A record without a version has the format 1.
 //
-// Every format must keep recordFile with this field, and the Pod's UID at the start of the directory's name. Older agents
-// delete a directory without that file.
+// Every format must keep these for older agents:
+//   - recordFile with the version. They delete a directory without that file.
+//   - The whole name of the directory, which is Record.Name. Otherwise they mount a new copy without the user's changes.
+//   - Record.Key and grantedFile, with which they record a revocation.
 const recordVersion = 1
 
-// errNewer means that a copy has a higher recordVersion. The agent then changes nothing in its directory.
+// errNewer means that a copy has a higher recordVersion. The agent then changes nothing in it but grantedFile.
 var errNewer = errors.New("a newer release of Node Mounts has written the copy, which is intact: upgrade this node's agent to that release")
 
 // versionedRecord is the content of recordFile.

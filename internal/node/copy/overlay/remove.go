@@ -45,8 +45,11 @@ func (c *Copy) retain(ctx context.Context, r Retention) error {
 	if c.Record().IsWorkspace() {
 		return nil // without waiting for its lock, which a final save can hold for long
 	}
-	if c.newer != nil {
-		return nil // it may be a workspace with unsaved work
+	if c.newer != nil { // it may be a workspace with unsaved work
+		if r.Revokes(c.newer.Key) {
+			return c.ClearGranted()
+		}
+		return nil
 	}
 	info := c.info()
 	exists := info.ID != ""
