@@ -40,6 +40,9 @@ func storeIsAdopted(r *releaseWorld, f fixture) {
 	s.mustKeepPins(thinned) // although its rewinds have exceeded keepLast
 	thinned.end()
 
+	s.recoveredChangesAreWhole(s.mountWhole("lost"))
+	s.run(0, "Purged", "store", "list", f.dir+"/store") // not in s.store, where the tombstone expires
+
 	retained := s.mountWhole("deleted")
 	retained.end()
 	s.run(0, "", "store", "check", s.store)
@@ -121,6 +124,18 @@ func (s oldStore) rewindTo(w *workspaceWorld, number int64) {
 	s.t.Helper()
 	w.rewind(v1alpha1.RewindRequest{Checkpoint: number})
 	s.fixture.mustShow(s.t, w.workdir(), fmt.Sprint(w.workspace.Name, "/", number))
+}
+
+// recoveredChangesAreWhole mounts a snapshot of what a node has stored after the takeover of its workspace.
+func (s oldStore) recoveredChangesAreWhole(w *workspaceWorld) {
+	w.awaitStatus("the recovered changes", func(now v1alpha1.WorkspaceStatus) bool { return len(now.Recovered) == 1 })
+	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: s.meta("recovered")}
+	snapshot.Spec.Access = w.binding.Spec.Access
+	snapshot.Spec.Workspace = &v1alpha1.WorkspaceRef{Name: w.workspace.Name, Recovered: w.workspace.Status.Recovered[0].Writer}
+	must(s.t, s.api.Create(s.t.Context(), snapshot))
+	w.bind(v1alpha1.Mount{Target: "recovered", Snapshot: &v1alpha1.SnapshotSource{Name: snapshot.Name}})
+	s.fixture.mustShow(s.t, filepath.Join(w.VolumePath(), "recovered"), w.workspace.Name+"/recovered")
+	w.end()
 }
 
 // forkAndPromote forks the checkpoint that the old release's promotion has added, which nothing has pinned.

@@ -124,6 +124,8 @@ func (f *fixtureWriter) writeStore(archive string) {
 	app.end()
 	f.writeThinned(snapshot)
 	retained := f.writeRetained()
+	f.writeTombstone()
+	f.writeTakeover()
 
 	var workspaces v1alpha1.WorkspaceList
 	must(f.t, f.api.List(f.t.Context(), &workspaces, client.InNamespace(f.n.namespace)))
@@ -176,6 +178,61 @@ func (f *fixtureWriter) writeRetained() v1alpha1.Workspace {
 	await.Until(f.t, "the retention", func() bool { return readRawHead(f.t, f.storeDir(w.workspace.Status.StoreID))["deleted_at"] != nil })
 	w.workspace.DeletionTimestamp = &w.workspace.CreationTimestamp
 	return *w.workspace
+}
+
+// writeTombstone purges a workspace.
+func (f *fixtureWriter) writeTombstone() {
+	w := f.mount("purged", v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")})
+	w.end()
+	id := w.workspace.Status.StoreID
+	must(f.t, f.api.Delete(f.t.Context(), w.binding))
+	w.patch(w.workspace, fmt.Sprintf(`{"metadata": {"annotations": {%q: %q}}}`, v1alpha1.PurgeAnnotation, w.workspace.UID))
+	must(f.t, f.api.Delete(f.t.Context(), w.workspace))
+	await.Until(f.t, "the purge", func() bool { return readRawHead(f.t, f.storeDir(id))["purged"] == true })
+	await.Until(f.t, "the deletion", func() bool {
+		return f.api.Get(f.t.Context(), client.ObjectKeyFromObject(w.workspace), w.workspace) != nil
+	})
+}
+
+// writeTakeover lets the node return without its disk, and then with it, so that it stores unsaved work as recovered changes.
+func (f *fixtureWriter) writeTakeover() {
+	w := f.mount("lost", v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")})
+	shell(f.t, w.workdir(), "echo kept >kept; echo removed >removed")
+	f.keep(w)
+	f.n.agent.Kill()
+	f.writeAwkwardFiles(w.workdir())
+	shell(f.t, w.workdir(), "rm removed; sync -f .")
+	f.facts.Listings["lost/recovered"] = listFiles(f.t, w.workdir())
+	must(f.t, w.ctr.Stop())
+	f.n.powerFails()
+	disk := f.t.TempDir()
+	shell(f.t, f.n.Root, `cp -a --one-file-system cow/copies "$1"`, disk)
+	w.eraseDisk()
+
+	f.n.boot = "the boot without the disk"
+	f.runAgent()
+	must(f.t, w.SetUpVolume(false))
+	w.startContainer()
+	lost := w.workspace.Status.Writer
+	w.awaitStatus("the takeover", func(s v1alpha1.WorkspaceStatus) bool { return s.Writer != "" && s.Writer != lost })
+	await.Until(f.t, "the mount", func() bool { return unix.Access(w.workdir()+"/kept", unix.F_OK) == nil })
+	w.write("w/successor")
+	f.keep(w)
+	w.end()
+	awaitNoCopy := func() {
+		await.Until(f.t, "the copy to go", func() bool {
+			left, err := os.ReadDir(filepath.Join(f.n.Root, "cow/copies"))
+			return err == nil && len(left) == 0
+		})
+	}
+	awaitNoCopy()
+
+	f.n.agent.Kill()
+	shell(f.t, f.n.Root, `cp -a "$1"/copies cow`, disk)
+	f.runAgent()
+	awaitNoCopy()
+	w.patch(w.workspace, `{"spec": {"saveIntervalSeconds": 100}}`) // so that the controller reads the store now
+	w.awaitStatus("the recovered changes", func(s v1alpha1.WorkspaceStatus) bool { return len(s.Recovered) == 1 })
 }
 
 // writeNode kills an agent whose Pod has unsaved work in a workspace and in a fork, and changes in a copy of a snapshot.
