@@ -108,9 +108,9 @@ cross:
 	@for r in $(RUNNERS); do GOOS=linux GOARCH=arm64 $(BUILD) -C runners/$$r -o /dev/null . || exit; done
 
 ### Test
-test: $(call assets,sqlite python) ## run the tests that need no Kubernetes, including those on the kernel (root)
+test: $(call assets,sqlite python s3server s3) ## run the tests that need no Kubernetes, including those on the kernel (root)
 	@tools/test tools/gotest standalone
-test-integration: $(call assets,kubernetes minio prometheus) ## run the tests that need Kubernetes or a bucket (root, micromamba)
+test-integration: $(call assets,kubernetes minio prometheus s3server s3) ## run the tests that need Kubernetes or a bucket (root, micromamba)
 	@tools/test tools/gotest integration
 e2e: $(if $(E2E),,e2e-build e2e-images) ## run the tests on real nodes; E2E="-run TestAgent/gVisor" selects some (root, micromamba)
 	@tools/e2e $(E2E)
