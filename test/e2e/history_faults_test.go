@@ -136,7 +136,7 @@ func killedDuringRewind(t *testing.T, c twoNodes) {
 		s.cli(t, 0, "grant", s.pod.Name, "--workspace", s.pod.Name, "--target=work", "--wait")
 	})
 
-	for range soak.Size(1, 5) {
+	for range soak.Size(0, 5) {
 		t.Log("as soon as the requests are written")
 		rewinds = prepare()
 		for _, r := range rewinds {

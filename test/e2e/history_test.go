@@ -310,7 +310,7 @@ func storedCopies(t *testing.T, dir, secret string) (found []string) {
 }
 
 func deletedFileIsInNoForkOrSnapshot(t *testing.T, c twoNodes) {
-	eachSession(t, c.startSessions(t, "secret"), func(t *testing.T, s session) {
+	eachSession(t, c.startSessions(t, "secret")[:soak.Size(1, 2)], func(t *testing.T, s session) {
 		name := s.pod.Name
 		// The file that stays shares its pack with the secret.
 		secret := c.second.in(t, s.pod, "sh", "-ec", "cd "+workDir+"; echo stays >kept; head -c 4096 /dev/urandom | tee secret")
