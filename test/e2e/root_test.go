@@ -150,14 +150,14 @@ func pushAssets(t *testing.T) {
 	}
 }
 
-// testTinyRoots runs a selection of testdata/sdk under each runtime, with an image of busybox.
-func (w rootWorld) testTinyRoots(t *testing.T, selections map[string]string) {
+// testTinyRoots runs files of testdata/sdk in each of these pools, with an image of busybox.
+func (w rootWorld) testTinyRoots(t *testing.T, pools []rootRuntime, files string) {
 	pushTinyImage(t)
-	for _, runtime := range rootRuntimes() {
+	for _, runtime := range pools {
 		t.Run(runtime.name, func(t *testing.T) {
 			w.startRootPool(t, runtime.name, runtime, w.Node)
 			defer w.unmake(t, "SandboxWarmPool", runtime.name)
-			w.pytest(t, runtime.name, selections[runtime.name])
+			w.pytest(t, runtime.name, files)
 		})
 	}
 }
@@ -166,8 +166,7 @@ func (w rootWorld) testTinyRoots(t *testing.T, selections map[string]string) {
 //
 //soak:only sandboxes
 func TestARootSurvivesFailures(t *testing.T) {
-	const files = "test_root_failures.py test_processes.py"
-	newRootWorld(t).testTinyRoots(t, map[string]string{"runc": files, gvisor: "test_root.py " + files})
+	newRootWorld(t).testTinyRoots(t, rootRuntimes(), "test_root.py test_root_failures.py test_processes.py")
 }
 
 // TestRootsKeepInstalledSoftware runs testdata/sdk/test_root_software.py on two nodes, with real distributions and

@@ -123,16 +123,15 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 	w := newRootWorld(t)
 	t.Run("runc", func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants", "",
-			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request",
+			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request "+
+				"-k 'not the_page_works and not the_clients_mounts'",
 			"test_defaults.py -k 'asyncio and (a_path or only_what or another_pod)'",
 			"test_hints.py -k 'asyncio and own_errors'")
 	})
 	t.Run(gvisor, func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor, "test_features.py -k the_page")
 	})
-	t.Run("a mount is the root", func(t *testing.T) {
-		w.testTinyRoots(t, map[string]string{"runc": "test_root.py", gvisor: "test_root.py -k a_rewind_ends"})
-	})
+	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, rootRuntimes()[:1], "test_root.py") })
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }
 
@@ -141,7 +140,7 @@ func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants", "",
 		"test_defaults.py", "test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py",
-		"test_hints.py")
+		"test_hints.py", "test_features.py")
 	t.Run("Git", w.testGitPage)
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }

@@ -41,7 +41,6 @@ func TestTwoNodes(t *testing.T) {
 	run := c.runner(t)
 	run("the store proxy reaches no other process", proxyReachesNoOtherProcess)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
-	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
 	run("workspaces and their forks equal their shadows", bucket.familiesEqualTheirShadows)
@@ -53,6 +52,7 @@ func TestTwoNodes(t *testing.T) {
 func TestRareCasesOfTwoNodes(t *testing.T) {
 	c, _ := newTwoNodesWithBucketAndVolume(t)
 	run := c.runner(t)
+	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a service and a user have the rights to their history", rolesAllowHistory)
 	run("workspaces follow their image to another registry", imageMovesToAnotherRegistry)
 	run("a Pod saves while all Pods of its node are evicted", everyPodIsEvicted)
