@@ -39,7 +39,10 @@ type gate struct {
 	reason error      // why the gate is closed, or nil
 }
 
-var _ storage.Storage = (*gate)(nil)
+var (
+	_ storage.Storage  = (*gate)(nil)
+	_ storage.Streamer = (*gate)(nil)
+)
 
 var errNotProbed = errors.New("the store's bucket has not passed its first probe yet: if this lasts, check it with `node-mounts verify`")
 
@@ -161,6 +164,13 @@ func (g *gate) ReadAt(ctx context.Context, name string, p []byte, offset int64) 
 		return 0, err
 	}
 	return g.bucket.ReadAt(ctx, name, p, offset)
+}
+
+func (g *gate) Stream(ctx context.Context, r storage.Range, consume storage.Consumer) (int, error) {
+	if err := g.pass(ctx); err != nil {
+		return 0, err
+	}
+	return storage.Stream(ctx, g.bucket, r, consume)
 }
 
 func (g *gate) List(ctx context.Context, dir string) ([]storage.Entry, error) {

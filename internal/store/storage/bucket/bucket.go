@@ -66,7 +66,10 @@ type Bucket struct {
 	current *client    // nil before the first call
 }
 
-var _ storage.Storage = (*Bucket)(nil)
+var (
+	_ storage.Storage  = (*Bucket)(nil)
+	_ storage.Streamer = (*Bucket)(nil)
+)
 
 // Open returns the storage at a URL. It sends no request. Each call reads the credentials and the CA again, so they may
 // appear and change later.
@@ -125,42 +128,46 @@ func describe(doing, name string, err error) error {
 
 // ReadAt implements storage.Storage.
 func (b *Bucket) ReadAt(ctx context.Context, name string, p []byte, offset int64) (int, error) {
-	key, err := b.key(name)
+	return b.Stream(ctx, storage.Range{Name: name, Offset: offset, Length: len(p)}, func(content io.Reader, size int) error {
+		_, err := io.ReadFull(content, p[:size])
+		return err
+	})
+}
+
+// Stream implements storage.Streamer. A retry starts from the beginning, so the result is never made of two objects.
+func (b *Bucket) Stream(ctx context.Context, r storage.Range, consume storage.Consumer) (int, error) {
+	key, err := b.key(r.Name)
 	if err != nil {
 		return 0, err
 	}
-	if offset < 0 {
-		return 0, describe("reading", name, fs.ErrInvalid)
-	}
-	// HTTP has no empty range, but the caller still learns whether the file exists.
-	buffer := p
-	if len(p) == 0 {
-		buffer = make([]byte, 1)
+	if r.Offset < 0 {
+		return 0, describe("reading", r.Name, fs.ErrInvalid)
 	}
 	var n int
 	err = b.do(ctx, func(c *client) (err error) {
-		n, err = readRange(ctx, c.bucket, key, buffer, offset)
+		n, err = readRange(ctx, c.bucket, key, r, consume)
 		return err
 	})
 	switch {
 	case err != nil && kindOf(err) != pastEnd:
-		return 0, describe("reading", name, b.confirmMissing(ctx, key, err))
-	case n < len(p):
+		return 0, describe("reading", r.Name, b.confirmMissing(ctx, key, err))
+	case n < r.Length:
 		return n, io.EOF
 	}
-	return len(p), nil
+	return n, nil
 }
 
-// readRange returns fewer bytes than len(p) only if the object ends there. A retry starts from the beginning, so
-// the result is never made of two objects.
-func readRange(ctx context.Context, bucket *blob.Bucket, key string, p []byte, offset int64) (int, error) {
-	reader, err := bucket.NewRangeReader(ctx, key, offset, int64(len(p)), nil)
+// readRange returns less than the range's length only if the object ends there.
+func readRange(ctx context.Context, bucket *blob.Bucket, key string, r storage.Range, consume storage.Consumer) (int, error) {
+	// HTTP has no empty range, but the caller still learns whether the file exists.
+	reader, err := bucket.NewRangeReader(ctx, key, r.Offset, int64(max(r.Length, 1)), nil)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { _ = reader.Close() }()
-	remaining := max(reader.Size()-offset, 0)
-	return io.ReadFull(reader, p[:min(remaining, int64(len(p)))])
+	remaining := max(reader.Size()-r.Offset, 0)
+	size := int(min(remaining, int64(r.Length)))
+	return size, consume(reader, size)
 }
 
 // confirmMissing returns fs.ErrNotExist if err means that the key does not exist, and another error otherwise. A 404

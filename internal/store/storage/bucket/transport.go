@@ -14,10 +14,12 @@ import (
 
 // newTransport speaks HTTP/1.1: each request has a connection of its own, which is closed if the request stalls.
 func newTransport(roots *x509.CertPool) *http.Transport {
+	// A restore opens dozens of connections at once. A resumed session spares each the check of the certificates.
+	sessions := tls.NewLRUClientSessionCache(0)
 	return &http.Transport{
 		Proxy:               http.ProxyFromEnvironment,
 		DialContext:         (&net.Dialer{Timeout: 30 * time.Second}).DialContext,
-		TLSClientConfig:     &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
+		TLSClientConfig:     &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12, ClientSessionCache: sessions},
 		TLSHandshakeTimeout: 30 * time.Second,
 		MaxIdleConnsPerHost: 128,
 		IdleConnTimeout:     time.Minute,

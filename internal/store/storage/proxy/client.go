@@ -54,26 +54,41 @@ func (c Client) ReadAt(ctx context.Context, name string, p []byte, offset int64)
 }
 
 func (c Client) readPart(ctx context.Context, name string, p []byte, offset int64) (int, error) {
-	var r response
+	var n int
 	err := c.repeatable(ctx, func(s *session) (err error) {
-		r, err = s.exchange(request{Op: OpRead, Name: name, Offset: offset, Length: len(p)}, nil, withQueue(int64(len(p))))
-		if err != nil {
-			return err
-		}
-		isComplete := r.Size == len(p)
-		endsEarly := r.EOF && r.Size >= 0 && r.Size < len(p)
-		if !isComplete && !endsEarly {
-			return invalidResponse("has the wrong size")
-		}
-		return s.readPayload(p[:r.Size])
+		n, err = s.read(request{Op: OpRead, Name: name, Offset: offset, Length: len(p)}, p)
+		return err
 	})
 	if err != nil {
 		return 0, err
 	}
-	if r.Size < len(p) {
-		return r.Size, io.EOF
+	if n < len(p) {
+		return n, io.EOF
 	}
-	return r.Size, nil
+	return n, nil
+}
+
+// read returns less than len(p) only if the file ends there.
+func (s *session) read(reading request, p []byte) (int, error) {
+	r, err := s.exchange(reading, nil, withQueue(int64(len(p))))
+	for n := 0; err == nil; r, err = s.receive(reading) {
+		leavesGap := r.At != n && r.At != 0
+		if leavesGap || r.Size < 0 || r.Size > len(p)-r.At {
+			return 0, invalidResponse("has the wrong range")
+		}
+		n = r.At + r.Size
+		if err := s.readPayload(p[r.At:n]); err != nil {
+			return 0, err
+		}
+		if r.More {
+			continue
+		}
+		if n < len(p) && !r.EOF {
+			return 0, invalidResponse("has the wrong size")
+		}
+		return n, nil
+	}
+	return 0, err
 }
 
 // List implements storage.Storage.

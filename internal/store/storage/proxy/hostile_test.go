@@ -54,6 +54,9 @@ func TestAReadAcceptsOnlyACompleteResponse(t *testing.T) {
 		"too little":           sends(response{Result: ResultOK, Size: 2}, "12"),
 		"too much":             sends(response{Result: ResultOK, Size: 5, EOF: true}, "12345"),
 		"a negative size":      sends(response{Result: ResultOK, Size: -1, EOF: true}, ""),
+		"a gap":                sends(response{Result: ResultOK, At: 2, Size: 2}, "34"),
+		"a negative position":  sends(response{Result: ResultOK, At: -1, Size: 5}, "01234"),
+		"parts without an end": sends(response{Result: ResultOK, Size: 4, More: true}, "1234"),
 		"another call's error": sends(response{Result: ResultExists}, ""),
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -8,24 +8,58 @@ import (
 )
 
 const (
-	// maxCallsPerCaller is how many calls of one Client.Caller run at once. The others wait, and delay no other caller.
+	// maxCallsPerCaller is how many calls of one Client.Caller run at once, besides its large reads. The others wait, and
+	// delay no other caller.
 	maxCallsPerCaller = 16
-	// readMemory limits the buffers of all large reads. At 30 ms for each request, it allows 1 GiB/s.
-	readMemory = 32 << 20
-	// smallRead is the size up to which a read does not wait for memory, so that restores do not delay records.
+	// smallRead is the size up to which a read is such a call, so that restores do not delay records.
 	smallRead = 64 << 10
+	// maxInFlight limits the length of all large reads that run, so that each ends in time on a slow link. At 30 ms for
+	// each request, it allows 4 GiB/s.
+	maxInFlight = 128 << 20
+	// maxLargeReads limits their number, and thus their buffers and connections.
+	maxLargeReads = 128
 )
 
 // limits shares a Server among its callers.
 type limits struct {
-	memory *semaphore.Weighted
+	calls *turns
+	// nextRead admits one large read of each caller to the queue for inFlight. So the callers alternate, and a small
+	// restore does not wait for all that the others have requested.
+	nextRead *turns
+	inFlight *semaphore.Weighted
+}
+
+func newLimits() *limits {
+	return &limits{calls: newTurns(maxCallsPerCaller), nextRead: newTurns(1), inFlight: semaphore.NewWeighted(maxInFlight)}
+}
+
+// awaitRead waits until a caller may run a read of this length. Its only errors are those of ctx.
+func (l *limits) awaitRead(ctx context.Context, caller string, length int) (end func(), err error) {
+	if length <= smallRead {
+		return l.calls.await(ctx, caller)
+	}
+	endTurn, err := l.nextRead.await(ctx, caller)
+	if err != nil {
+		return nil, err
+	}
+	defer endTurn()
+	weight := int64(max(length, maxInFlight/maxLargeReads))
+	if err := l.inFlight.Acquire(ctx, weight); err != nil {
+		return nil, err
+	}
+	return func() { l.inFlight.Release(weight) }, nil
+}
+
+// turns is a semaphore for each caller.
+type turns struct {
+	perCaller int64
 
 	mu      sync.Mutex // guards callers, and the calls of each
 	callers map[string]*callerQueue
 }
 
-func newLimits() *limits {
-	return &limits{memory: semaphore.NewWeighted(readMemory), callers: map[string]*callerQueue{}}
+func newTurns(perCaller int64) *turns {
+	return &turns{perCaller: perCaller, callers: map[string]*callerQueue{}}
 }
 
 type callerQueue struct {
@@ -33,46 +67,34 @@ type callerQueue struct {
 	calls int // running or waiting
 }
 
-// awaitTurn waits until a caller may run another call. Its only errors are those of ctx.
-func (l *limits) awaitTurn(ctx context.Context, caller string) (endTurn func(), err error) {
-	queue := l.join(caller)
+// await waits until a caller may have another turn. Its only errors are those of ctx.
+func (t *turns) await(ctx context.Context, caller string) (endTurn func(), err error) {
+	queue := t.join(caller)
 	if err := queue.turns.Acquire(ctx, 1); err != nil {
-		l.leave(caller)
+		t.leave(caller)
 		return nil, err
 	}
 	return func() {
 		queue.turns.Release(1)
-		l.leave(caller)
+		t.leave(caller)
 	}, nil
 }
 
-func (l *limits) join(caller string) *callerQueue {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.callers[caller] == nil {
-		l.callers[caller] = &callerQueue{turns: semaphore.NewWeighted(maxCallsPerCaller)}
+func (t *turns) join(caller string) *callerQueue {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.callers[caller] == nil {
+		t.callers[caller] = &callerQueue{turns: semaphore.NewWeighted(t.perCaller)}
 	}
-	l.callers[caller].calls++
-	return l.callers[caller]
+	t.callers[caller].calls++
+	return t.callers[caller]
 }
 
-func (l *limits) leave(caller string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.callers[caller].calls--
-	if l.callers[caller].calls == 0 {
-		delete(l.callers, caller)
+func (t *turns) leave(caller string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.callers[caller].calls--
+	if t.callers[caller].calls == 0 {
+		delete(t.callers, caller)
 	}
-}
-
-// awaitMemory waits until a read of this size may allocate its buffer. Reads get memory in the order of their arrival.
-// Its only errors are those of ctx.
-func (l *limits) awaitMemory(ctx context.Context, size int) (release func(), err error) {
-	if size <= smallRead {
-		return func() {}, nil
-	}
-	if err := l.memory.Acquire(ctx, int64(size)); err != nil {
-		return nil, err
-	}
-	return func() { l.memory.Release(int64(size)) }, nil
 }

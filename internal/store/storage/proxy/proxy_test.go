@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -226,23 +227,81 @@ func TestOnePodsHungCallsDelayNoOtherAndItsCancellationReachesTheBucket(t *testi
 	bucket.awaitRunning(t, 0)
 }
 
-func TestLargeReadsWaitForMemoryAndSmallOnesDoNot(t *testing.T) {
+func TestLargeReadsWaitForEachOtherAndSmallOnesDoNot(t *testing.T) {
 	t.Parallel()
-	bucket := &blocking{}
-	bucket.Set("record", []byte("x"))
-	c := serve(t, bucket)
-	var readers sync.WaitGroup
-	defer readers.Wait()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	const fit = readMemory / maxRead
-	for range fit + 2 {
-		readers.Go(func() { _, _ = storage.ReadFile(ctx, c, "blocks", maxRead) })
+	for length, fit := range map[int]int32{smallRead + 1: maxLargeReads, 4 << 20: 32} {
+		bucket := &blocking{}
+		bucket.Set("record", []byte("x"))
+		c := serve(t, bucket)
+		ctx, cancel := context.WithCancel(t.Context())
+		var readers sync.WaitGroup
+		for range fit + 2 {
+			readers.Go(func() { _, _ = storage.ReadFile(ctx, c, "blocks", int64(length)) })
+		}
+		bucket.awaitRunning(t, fit)
+		_, err := storage.ReadFile(t.Context(), c, "record", smallRead)
+		must(t, err)
+		bucket.awaitRunning(t, fit)
+		cancel()
+		readers.Wait()
 	}
-	bucket.awaitRunning(t, fit)
-	_, err := storage.ReadFile(t.Context(), c, "record", smallRead)
-	must(t, err)
-	bucket.awaitRunning(t, fit)
+}
+
+func TestALargeReadWaitsForOnlyOneOfEachOtherCaller(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimits()
+		var order []string
+		var readers sync.WaitGroup
+		end, err := l.awaitRead(t.Context(), "first", maxInFlight)
+		must(t, err)
+		for _, caller := range []string{"busy", "busy", "busy", "other"} {
+			readers.Go(func() {
+				if end, err := l.awaitRead(t.Context(), caller, maxInFlight); err == nil {
+					order = append(order, caller)
+					end()
+				}
+			})
+			synctest.Wait()
+		}
+		end()
+		readers.Wait()
+		if want := []string{"busy", "other", "busy", "busy"}; !slices.Equal(order, want) {
+			t.Errorf("the reads ran in the order %q", order)
+		}
+	})
+}
+
+// replaced is a storage whose first response breaks off, after which the file has other content.
+type replaced struct {
+	storagetest.Memory
+	brokenOff []byte
+}
+
+func (r *replaced) Stream(ctx context.Context, part storage.Range, consume storage.Consumer) (int, error) {
+	if err := consume(bytes.NewReader(r.brokenOff), part.Length); err == nil {
+		return 0, errors.New("the consumer has missed that the content is incomplete")
+	}
+	return storage.Stream(ctx, &r.Memory, part, consume)
+}
+
+func TestARetryReplacesAllThatAReadHasReceived(t *testing.T) {
+	t.Parallel()
+	const length = 3 * readBuffer
+	bucket := &replaced{brokenOff: bytes.Repeat([]byte("x"), length-1)}
+	c := serve(t, bucket)
+	_, err := storage.ReadFile(t.Context(), c, "file", length)
+	if !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("a file that was deleted meanwhile: got %v", err)
+	}
+	for _, size := range []int{0, 1, readBuffer, readBuffer + 1, length} {
+		want := make([]byte, size)
+		_, _ = rand.Read(want)
+		bucket.Set("file", want)
+		if got, err := storage.ReadFile(t.Context(), c, "file", length); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("read %d bytes that are not the file's %d: %v", len(got), size, err)
+		}
+	}
 }
 
 func TestAHungCallTimesOut(t *testing.T) {
@@ -271,7 +330,7 @@ func TestALargeTransferOutlastsTheQueueForTheBuffers(t *testing.T) {
 	_, err = c.ReadAt(t.Context(), "pack", content, 0)
 	must(t, err)
 	_, err = c.ReadAt(t.Context(), "pack", content[:smallRead], 0)
-	expectPlainError(t, "a small read, which waits for no buffer", err)
+	expectPlainError(t, "a small read, which waits for no large one", err)
 }
 
 func TestOnlyACommitCreatesAFile(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// sendTimeout limits the sending of a response, whose memory other calls may be waiting for.
+	// sendTimeout limits the sending of a response, whose turn other calls may be waiting for.
 	sendTimeout = 30 * time.Second
 	// acceptBackoff follows an error of the listener, such as a lack of file descriptors.
 	acceptBackoff = 100 * time.Millisecond
@@ -45,7 +45,7 @@ type Call struct {
 	Message string
 	// Bytes is how much content was read or written.
 	Bytes int64
-	// Duration is the time that the storage took, without the waits for the Client or for a turn.
+	// Duration is the time that the storage took, without the waits for a turn or for the Client's next request.
 	Duration time.Duration
 }
 
@@ -77,7 +77,8 @@ func (s *Server) Serve(ctx context.Context, listener *net.UnixListener) {
 // connection is the Server's side of a session.
 type connection struct {
 	*Server
-	conn net.Conn
+	conn   net.Conn
+	cancel context.CancelFunc // ends the call, and closes conn
 	// frames has the requests. It is closed when the connection ends.
 	frames chan frame
 	call   Call
@@ -96,7 +97,7 @@ func (s *Server) serveConnection(ctx context.Context, conn *net.UnixConn) {
 		s.Log.Warn("refusing a connection", "error", err)
 		return
 	}
-	c := &connection{Server: s, conn: conn, frames: make(chan frame)}
+	c := &connection{Server: s, conn: conn, cancel: cancel, frames: make(chan frame)}
 	go func() {
 		defer cancel() // this is how a Client cancels its call
 		c.readFrames(ctx)
@@ -174,7 +175,7 @@ func (r request) validate() error {
 
 // inTurn runs a call on the storage once its caller may have another.
 func (c *connection) inTurn(ctx context.Context, r request, call func() error) error {
-	endTurn, err := c.limits.awaitTurn(ctx, r.Caller)
+	endTurn, err := c.limits.calls.await(ctx, r.Caller)
 	if err != nil {
 		return err
 	}
@@ -208,22 +209,16 @@ func (c *connection) finish(ctx context.Context, err error) {
 	c.send(r, nil)
 }
 
+// read passes the content on in parts, so that its memory does not depend on its length.
 func (c *connection) read(ctx context.Context, r request) {
-	// The turn comes first, so that one caller has only a few reads in the queue for memory.
-	endTurn, err := c.limits.awaitTurn(ctx, r.Caller)
+	endTurn, err := c.limits.awaitRead(ctx, r.Caller, r.Length)
 	if err != nil {
 		return
 	}
 	defer endTurn()
-	release, err := c.limits.awaitMemory(ctx, r.Length)
-	if err != nil {
-		return
-	}
-	defer release()
-	content := make([]byte, r.Length)
 	var n int
 	err = c.timed(func() (err error) {
-		n, err = c.Storage.ReadAt(ctx, r.Name, content, r.Offset)
+		n, err = storage.Stream(ctx, c.Storage, storage.Range{Name: r.Name, Offset: r.Offset, Length: r.Length}, c.sendContent)
 		return err
 	})
 	isEOF := err == io.EOF //nolint:errorlint // a wrapped one is the end of a connection, and not of the file
@@ -232,7 +227,23 @@ func (c *connection) read(ctx context.Context, r request) {
 		return
 	}
 	c.call.Result, c.call.Bytes = ResultOK, int64(n)
-	c.send(response{Result: ResultOK, Size: n, EOF: isEOF}, content[:n])
+	c.send(response{Result: ResultOK, At: n, EOF: isEOF}, nil)
+}
+
+// sendContent implements storage.Consumer.
+func (c *connection) sendContent(content io.Reader, size int) error {
+	buffer := make([]byte, min(size, readBuffer))
+	for at := 0; at < size; at += len(buffer) {
+		part := buffer[:min(size-at, len(buffer))]
+		if _, err := io.ReadFull(content, part); err != nil {
+			return err
+		}
+		if !c.send(response{Result: ResultOK, At: at, Size: len(part), More: true}, part) {
+			c.cancel() // A retry must not send anything after half a frame.
+			return context.Canceled
+		}
+	}
+	return nil
 }
 
 // list leaves out the names that no file of the store can have. Anything may have put objects into a bucket.

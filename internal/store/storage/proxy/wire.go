@@ -7,8 +7,10 @@
 //	header    a request or a response, in JSON
 //	payload   as many bytes as the header's size says
 //
-// Each request gets one response, or several for a long listing. A new file keeps its connection from "create", through
-// each "write", to "commit" or "abort". If the connection ends before that, the file is discarded.
+// Each request gets one response, or several for a long listing. A read gets its content in parts, as that arrives from
+// the bucket, and then its result. If the bucket's response breaks off, the parts start again from the beginning. A new
+// file keeps its connection from "create", through each "write", to "commit" or "abort". If the connection ends before
+// that, the file is discarded.
 //
 // Both sides come from the same image, so the protocol has no version. The Client does not trust the Server.
 package proxy
@@ -37,8 +39,8 @@ const (
 	maxHeader = 256 << 10
 	// maxWrite limits the payload of a request, for which the Server has a buffer per file.
 	maxWrite = 256 << 10
-	// maxRead limits the payload of a response.
-	maxRead = 8 << 20
+	// maxRead limits the length of a read, and readBuffer the payload of each of its responses.
+	maxRead, readBuffer = 8 << 20, 128 << 10
 
 	entriesPerResponse = 32
 	// maxListing limits the memory of a listing, in which an entry takes entryOverhead besides its name. That allows
@@ -87,9 +89,10 @@ type response struct {
 	Code    grant.Code      `json:"code,omitempty"` // of a refusal
 	Message string          `json:"message,omitempty"`
 	Size    int             `json:"size,omitempty"` // of the payload
+	At      int             `json:"at,omitempty"`   // where in a read's range the payload starts
 	EOF     bool            `json:"eof,omitempty"`  // the file ends after the payload
 	Entries []storage.Entry `json:"entries,omitempty"`
-	More    bool            `json:"more,omitempty"` // another response has more entries
+	More    bool            `json:"more,omitempty"` // another response follows
 }
 
 // Result is how a call has ended.
@@ -201,11 +204,8 @@ func writeFrame(conn net.Conn, header any, payload []byte) error {
 		return err
 	}
 	prefix := binary.BigEndian.AppendUint32(nil, uint32(len(encoded)))
-	_, err = conn.Write(append(prefix, encoded...))
-	if err != nil || len(payload) == 0 {
-		return err
-	}
-	_, err = conn.Write(payload)
+	frame := net.Buffers{prefix, encoded, payload}
+	_, err = frame.WriteTo(conn)
 	return err
 }
 
