@@ -202,12 +202,14 @@ func examples() []example {
 		{"kinds are named", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/grant\"\nvar k grant.Kind\n"},
 
 		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/store/records")},
-		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/node/source/store")},
+		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/node/store")},
 		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/node/copy/workspace")},
 		{"a copy knows", "internal/node/copy/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/internal/store/layer/upperdir\"\nvar o upperdir.SaveOptions // <-\n"},
 		{"a copy knows", "internal/node/copy/overlay/a.go", false, "package overlay\nimport \"" + modulePath + "/internal/store/layer/upperdir\"\nvar s upperdir.Stack\n"},
 		{"a copy knows", "internal/node/copy/workspace/a.go", true, "package workspace\nimport \"" + modulePath + "/internal/store/records\"\nvar r records.Record // <-\n"},
-		{"a copy knows", "internal/node/copy/workspace/stored/a.go", false, imports("internal/node/source/store")},
+		{"a copy knows", "internal/node/copy/workspace/stored/a.go", false, imports("internal/node/store")},
+		{"no copy", "internal/node/copy/gitbase/a.go", true, imports("internal/node/source/checkout")},
+		{"no copy", "internal/node/source/delivery/a.go", false, imports("internal/node/copy/overlay")},
 
 		{"package names", "internal/util/a.go", true, "package util\n"},
 		{"package names", "internal/common/a.go", true, "package mounts\n"},

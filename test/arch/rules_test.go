@@ -92,6 +92,11 @@ func rules() []rule {
 			withoutStore,
 		},
 		{
+			"no copy imports a source",
+			"delivery.Overlay connects the two, and a package that both need belongs directly in internal/node",
+			withoutSources,
+		},
+		{
 			"the controllers do not start the manager's cache",
 			"one object or namespace can stop that cache, and with it all revocations (docs/adr/0050); use internal/controller/informers",
 			withoutManagerCache,
@@ -312,11 +317,8 @@ func withoutKinds(s source) (found []string) {
 var storelessNames = regexp.MustCompile(`\A(Stack|Freeze|Slack|Session|Err[A-Z].*)\z`)
 
 func withoutStore(s source) []string {
-	const (
-		sources = modulePath + "/internal/node/source"
-		formats = modulePath + "/internal/store"
-	)
-	forbidden := []string{modulePath + "/internal/contract/storedir", sources + "/store", modulePath + "/internal/node/copy/unpacked"}
+	const formats = modulePath + "/internal/store"
+	forbidden := []string{modulePath + "/internal/contract/storedir", modulePath + "/internal/node/store", modulePath + "/internal/node/copy/unpacked"}
 	switch {
 	case s.test():
 		return nil
@@ -332,6 +334,13 @@ func withoutStore(s source) []string {
 		}
 	})
 	return found
+}
+
+func withoutSources(s source) []string {
+	if s.test() || !s.in("internal/node/copy") {
+		return nil
+	}
+	return importsOf(s, func(p string) bool { return under(p, modulePath+"/internal/node/source") })
 }
 
 func standardLibraryOnly(s source) []string {

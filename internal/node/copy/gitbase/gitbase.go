@@ -8,15 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"sync"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/unpacked"
-	"github.com/datalayer/node-mounts/internal/node/source/checkout"
-	"github.com/datalayer/node-mounts/internal/node/source/store"
-	"github.com/datalayer/node-mounts/internal/node/source/turn"
+	"github.com/datalayer/node-mounts/internal/node/store"
+	"github.com/datalayer/node-mounts/internal/node/turn"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -40,6 +38,10 @@ type Checkouts interface {
 	Dir(key, name string) string
 	// MaxBytes is how much of the node's disk one checkout may take, or 0 if that is unknown.
 	MaxBytes() int64
+	// MaxBytesPerPod is how much all checkouts of one Pod may take, or 0 if that is unknown.
+	MaxBytesPerPod() int64
+	// RefreshIndex adapts Git's index to a checkout whose files are new on this node.
+	RefreshIndex(dir string)
 }
 
 // Bases restores and stores the Git bases of a node's copies. It is safe for concurrent use.
@@ -48,7 +50,6 @@ type Bases struct {
 	Trees     *unpacked.Trees
 	Checkouts Checkouts
 	Store     store.Store
-	Log       *slog.Logger
 
 	// turns contains a queue for each Pod, so that its limit sees each restore before the next begins.
 	turns turn.Queues
@@ -95,7 +96,7 @@ func (b *Bases) restore(ctx context.Context, rec overlay.Record, origin *unpacke
 	if err := b.checkLimit(rec); err != nil {
 		return "", err
 	}
-	return get(ctx, rec, unpacked.Source{Bases: bases, Layer: bases.Head.Git, Finish: b.refreshIndex})
+	return get(ctx, rec, unpacked.Source{Bases: bases, Layer: bases.Head.Git, Finish: b.Checkouts.RefreshIndex})
 }
 
 // checkStored returns an error unless the stored base, which came from url, is the one that the copy's grant names.
@@ -147,16 +148,10 @@ func (b *Bases) baseNamedBy(ctx context.Context, series records.Series, snapshot
 // checkLimit bounds the restored bases of a Pod like its checkouts. Each was a checkout once, and no tenant can add to
 // it. Only what the Pod has already counts, so that no change of the settings locks a user out of a workspace.
 func (b *Bases) checkLimit(rec overlay.Record) error {
-	limit := checkout.MaxPerPod * b.Checkouts.MaxBytes()
+	limit := b.Checkouts.MaxBytesPerPod()
 	if limit == 0 || b.Trees.UsedBy(rec.Pod.UID) < limit {
 		return nil
 	}
 	return &grant.Refusal{Code: grant.CodeMountFailed, Message: fmt.Sprintf("the Git bases of the Pod's workspaces and copies of snapshots take %s of the node's disk, "+
 		"which is their limit (see kinds.git.checkoutSize): revoke others, and discard their copies", grant.FormatSize(limit))}
-}
-
-func (b *Bases) refreshIndex(dir string) {
-	if err := checkout.RefreshIndex(dir); err != nil {
-		b.Log.Warn("failed to refresh the index of a restored Git base: git status will be slow", "error", err)
-	}
 }

@@ -9,8 +9,8 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
+	"github.com/datalayer/node-mounts/internal/node/cache"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
-	"github.com/datalayer/node-mounts/internal/node/source/cache"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/node/cache"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
-	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
 // idleTTL is how long a tree stays on the node after its last copy. It is also how long content can remain there

@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
-	"github.com/datalayer/node-mounts/internal/node/source/turn"
+	"github.com/datalayer/node-mounts/internal/node/turn"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 

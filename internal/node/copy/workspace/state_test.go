@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
-	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/store"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 

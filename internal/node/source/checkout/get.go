@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/node/source/cache"
+	"github.com/datalayer/node-mounts/internal/node/cache"
 )
 
 // Get returns the checkout of a commit, cloning it if necessary, and registers r.Consumer as using

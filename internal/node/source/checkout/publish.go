@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/node/source/cache"
+	"github.com/datalayer/node-mounts/internal/node/cache"
 )
 
 // publish inspects git's output and moves it into the cache. All git processes have exited, but the

@@ -22,7 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
-	"github.com/datalayer/node-mounts/internal/node/source/cache"
+	"github.com/datalayer/node-mounts/internal/node/cache"
 )
 
 // Limits are the resource limits of a Store. Zero never means unlimited, and only IdleBytes may

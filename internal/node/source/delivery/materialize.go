@@ -239,6 +239,16 @@ func (d *Materialize) MaxBytes() int64 {
 	return store.MaxBytes()
 }
 
+// MaxBytesPerPod implements gitbase.Checkouts.
+func (d *Materialize) MaxBytesPerPod() int64 { return checkout.MaxPerPod * d.MaxBytes() }
+
+// RefreshIndex implements gitbase.Checkouts.
+func (d *Materialize) RefreshIndex(dir string) {
+	if err := checkout.RefreshIndex(dir); err != nil {
+		d.Log.Warn("failed to refresh the index of a restored Git base: git status will be slow", "error", err)
+	}
+}
+
 // checkAccess verifies that the request's credential may still read the repository. It uses a separate consumer,
 // so that the copy keeps its own checkout even if the request now leads to another, as when the repository has
 // become public.

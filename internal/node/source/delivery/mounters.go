@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
-	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/store"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/table"
 )

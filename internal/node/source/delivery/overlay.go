@@ -19,7 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
-	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/store"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -77,7 +77,7 @@ func (d *Overlay) Load() ([]plan.Ref, error) {
 	d.pinned = d.newTrees(unpacked.Config{Name: "pinned", SetID: true, DirOf: func(rec overlay.Record) string { return rec.PinnedDir }})
 	d.snapshots = d.newTrees(unpacked.Config{Name: "snapshots", DirOf: func(rec overlay.Record) string { return rec.SnapshotDir }})
 	bases := d.newTrees(unpacked.Config{Name: "bases", DirOf: func(rec overlay.Record) string { return rec.BaseDir }})
-	d.bases = &gitbase.Bases{Trees: bases, Checkouts: d.Git, Store: d.Store, Log: d.Log}
+	d.bases = &gitbase.Bases{Trees: bases, Checkouts: d.Git, Store: d.Store}
 	copies, err := overlay.Open(overlay.Config{
 		Settings: d.Settings, Table: d.Table, Threads: d.Budget, Log: d.Log, Lease: d.lease,
 		ReleaseLayers: func(name string) {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/store"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/records"
