@@ -50,11 +50,14 @@ func (r *report) compare(task string, other results.Bar, ours ...results.Bar) {
 	r.comparisons = append(r.comparisons, results.Comparison{Task: task, Ours: ours, Others: []results.Bar{other}})
 }
 
-// submit hands the report to `make bench`. title is that of its chart.
+// submit hands the report to `make bench`. title is that of its chart, if it has comparisons.
 func (r *report) submit(t *testing.T, name, title string) {
 	t.Helper()
 	t.Logf("\n%s", r)
-	chart := &results.Chart{Title: title, Comparisons: r.comparisons}
+	var chart *results.Chart
+	if len(r.comparisons) > 0 {
+		chart = &results.Chart{Title: title, Comparisons: r.comparisons}
+	}
 	must(t, results.Submit(results.Part{Name: name, Machine: r.machine, Chart: chart, Details: results.Lines(r.String())}))
 }
 

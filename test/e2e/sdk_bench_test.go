@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
@@ -50,14 +49,16 @@ type callCosts struct {
 	Requests, Uploaded, Downloaded []int64
 }
 
+func medianMB(bytes []int64) string { return fmt.Sprintf("%.2f", float64(median(bytes))/1e6) }
+
 // sdkCosts is the output of testdata/sdk/call_costs.py.
 type sdkCosts struct {
 	// Files and Bytes are the size of the packages.
 	Files, Bytes int64
 	Calls        struct {
-		Create, FirstSave, Checkpoint, Rewind, Terminate, Resume, ResumeElsewhere callCosts
-		Fork, FurtherFork, Diff, Promote                                          callCosts
-		NoMounts, Plain, Volume                                                   callCosts
+		Create, FirstSave, Checkpoint, Rewind, Terminate, Resume callCosts
+		FurtherFork, Diff, Promote                               callCosts
+		NoMounts, Plain, Volume                                  callCosts
 	}
 }
 
@@ -66,51 +67,63 @@ type sdkCosts struct {
 func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	r := newReport("agent-sandbox's SDK", "make bench BENCH=SDK")
 	var costs sdkCosts
-	measureSDK(t, "call_costs.py", &costs)
+	newSDKWorld(t).measure(t, "call_costs.py", &costs)
 	costs.reportCalls(r)
 	costs.reportRatios(r)
-	r.submit(t, "sdk", "Resuming a workspace that is saved in a bucket")
+	r.submit(t, "sdk", "")
 }
 
 // wakeTimes is the output of testdata/sdk/wake_times.py.
 type wakeTimes struct {
-	Files                       int
-	SameNode, OtherNode, Resume callCosts
+	Files, Bytes int64
+	Calls        struct{ SameNode, NewNode, Return, Fork, ColdPod, Resume callCosts }
 }
 
-// TestWakesAreMeasured is `make bench BENCH=Wake`.
+// TestWakesAreMeasured is `make bench BENCH=Wake`, which draws the README's chart.
 func TestWakesAreMeasured(t *testing.T) {
-	r := newReport("Waking a sandbox", "make bench BENCH=Wake")
-	var times wakeTimes
-	measureSDK(t, "wake_times.py", &times)
-	r.printf(`
-From a command to [a sleeping sandbox](../../docs/guides/sandbox-sdk.md) until its output, with a key and a workspace
-of %d files in MinIO at %d ms per request. agent-sandbox's resume starts a Pod of plain sandboxd, whose image is on the
-node, and which has no volume to attach and no files. Times are medians in milliseconds (minimum to maximum).
-`, times.Files, bucketLatency.Milliseconds())
-	r.table("Call", "runs", "took", "times as fast as the resume")
-	row := func(call string, costs callCosts, target string) {
-		ratio := float64(median(times.Resume.Took)) / float64(median(costs.Took))
-		r.row(call, len(costs.Took), spread(costs.Took), fmt.Sprintf("%.1f%s", ratio, target))
-	}
-	row("**wake on the same node**", times.SameNode, " (target: 3)")
-	row("wake on a node that has never had the workspace", times.OtherNode, "")
-	row("agent-sandbox's resume", times.Resume, "")
-	r.compare("From a command to a sleeping sandbox until its output", results.Median("agent-sandbox's resume", times.Resume.Took),
-		results.Median("wake on the same node", times.SameNode.Took), results.Median("wake on another node", times.OtherNode.Took))
-	r.submit(t, "wake", "Waking a sandbox, on real nodes")
-}
-
-// measureSDK runs a program of testdata/sdk on two nodes, and decodes its output into result.
-func measureSDK(t *testing.T, program string, result any) {
-	t.Helper()
-	packages := assets.Path(t, "sdk-packages")
+	r := newReport("Waking and forking a sandbox", "make bench BENCH=Wake")
 	w := newSDKWorld(t)
 	second := w.addNode(t)
+	w.startPool(t, "assistants-elsewhere", selectNode(second.Node))
+	var times wakeTimes
+	w.measure(t, "wake_times.py", &times)
+	calls := times.Calls
+	r.printf(`
+From the call until the first command's output, on two nodes. The sandbox has a key, and a workspace with
+[real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB, in MinIO at %d ms per request. Each of %d turns
+has a new workspace, and each call follows a change of one line. A wake is a command to
+[a sleeping sandbox](../../docs/guides/sandbox-sdk.md), and a fork includes its save. Both take a warm Pod, which the pool
+replaces meanwhile on the same cores. The cold Pod has the pool's template. agent-sandbox's resume starts a Pod of plain
+sandboxd, without an init container. Neither pulls an image, attaches a volume or has any files.
+All are medians; times are in milliseconds (minimum to maximum). The requests and bytes are the whole cluster's.
+`, times.Files, float64(times.Bytes)/1e6, bucketLatency.Milliseconds(), len(calls.Fork.Took))
+	r.table("Call", "took", "times the cold Pod", "requests", "MB down", "Target")
+	row := func(call string, costs callCosts, target string) results.Bar {
+		ratio := float64(median(costs.Took)) / float64(median(calls.ColdPod.Took))
+		r.row(call, spread(costs.Took), fmt.Sprintf("%.2f", ratio), median(costs.Requests), medianMB(costs.Downloaded), target)
+		return results.Median(call, costs.Took)
+	}
+	ours := []results.Bar{
+		row("wake on the same node", calls.SameNode, ""),
+		row("wake on a new node", calls.NewNode, "0.75 times"),
+		row("return to a node, after a change elsewhere", calls.Return, "under 1 MB"),
+		row("first fork, on its parent's node", calls.Fork, "0.75 times, under 1 MB"),
+	}
+	others := []results.Bar{
+		row("cold Pod, without any files", calls.ColdPod, ""),
+		row("agent-sandbox's resume of a minimal Pod, without any files", calls.Resume, ""),
+	}
+	r.comparisons = []results.Comparison{{Task: "Until the first command's output", Ours: ours, Others: others}}
+	r.submit(t, "wake", "A workspace in a bucket, on two real nodes")
+}
+
+// measure starts the pools of the first node, runs a program of testdata/sdk, and decodes its output into result.
+func (w sdkWorld) measure(t *testing.T, program string, result any) {
+	t.Helper()
+	packages := assets.Path(t, "sdk-packages")
 	provision(t, w.Node)
 	guideUser{w: w.world}.kubectl(t, fmt.Sprintf(plainPool, selectNode(w.Node)), "apply", "-f", "-")
 	w.startPool(t, "assistants", selectNode(w.Node))
-	w.startPool(t, "assistants-elsewhere", selectNode(second.Node))
 	w.service.env = append(w.service.env, "BENCHMARK_URL="+w.serveBenchmark(t, packages), "SDK_PACKAGES="+packages)
 
 	out := w.python(t, "assistants", program)
@@ -145,26 +158,22 @@ One user, with the pool and the account of [the guide](../../docs/getting-starte
 Each of %d turns gives a new workspace [real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB.
 Every later save follows a change of one line, and every file that comes back is verified. A call that returns a sandbox
 mounts a key too, and is measured until the first command's output. Meanwhile the pool starts its next Pod on the same
-cores, which a second node also shares. The requests and bytes are the whole cluster's during the call.
+cores. The requests and bytes are the whole cluster's during the call.
 All are medians; times are in milliseconds (minimum to maximum).
 `, bucketLatency.Milliseconds(), len(c.Calls.Create.Took), c.Files, float64(c.Bytes)/1e6)
 	r.table("Call", "took", "requests", "MB up", "MB down")
-	middle := func(counts []int64) int64 { return slices.Sorted(slices.Values(counts))[len(counts)/2] }
-	megabytes := func(counts []int64) string { return fmt.Sprintf("%.2f", float64(middle(counts))/1e6) }
 	row := func(call string, costs callCosts) {
-		r.row(call, spread(costs.Took), middle(costs.Requests), megabytes(costs.Uploaded), megabytes(costs.Downloaded))
+		r.row(call, spread(costs.Took), median(costs.Requests), medianMB(costs.Uploaded), medianMB(costs.Downloaded))
 	}
 	row("create, with an empty workspace", c.Calls.Create)
 	row("first save of the packages", c.Calls.FirstSave)
 	row("checkpoint", c.Calls.Checkpoint)
-	row("first fork of a checkpoint on a node, with its save", c.Calls.Fork)
-	row("further fork of that checkpoint", c.Calls.FurtherFork)
+	row("further fork of a checkpoint", c.Calls.FurtherFork)
 	row("diff of a fork", c.Calls.Diff)
 	row("promotion of a fork", c.Calls.Promote)
 	row("rewind", c.Calls.Rewind)
 	row("terminate", c.Calls.Terminate)
 	row("resume on the same node", c.Calls.Resume)
-	row("resume on a node that has never had the workspace", c.Calls.ResumeElsewhere)
 }
 
 func (c sdkCosts) reportRatios(r *report) {
@@ -180,8 +189,4 @@ pool of plain %[1]ssandboxd%[1]s. Its volume is a new local directory, so nothin
 	row("without mounts", c.Calls.NoMounts, "")
 	row("the SDK's own client, without mounts", c.Calls.Plain, "")
 	row("the SDK's own client, with `volume_claim_templates`", c.Calls.Volume, "")
-	r.compare("From create_sandbox to the first command's output",
-		results.Median("new Pod with an empty volume", c.Calls.Volume.Took),
-		results.Median("warm Pod with the workspace, on the same node", c.Calls.Resume.Took),
-		results.Median("warm Pod with the workspace, on a new node", c.Calls.ResumeElsewhere.Took))
 }

@@ -36,15 +36,13 @@ func sections() []section {
 A warm Pod only waits for the mount. The new Pod in this comparison pulls no image and attaches no disk.`},
 		{"claims", "Claiming a sandbox with a home folder", chartImage, `
 This time also includes taking a Pod from agent-sandbox's pool, and checking the request against its policy.`},
-		{"sdk", "Resuming a workspace", chartImage, `
-The sandbox gets a user's key and a workspace with about 300 MB of Python packages. The node that last used the
-workspace keeps the files in a cache, while a new node downloads them from the bucket. Without Node Mounts,
-agent-sandbox starts a new Pod to add a volume, which is an empty local directory in this comparison.`},
+		{"wake", "Resuming a workspace", chartImage, `
+The sandbox gets a warm Pod, a user's key and a workspace with about 300 MB of Python packages. A node keeps the files
+of the workspaces that it has had, so only a new node downloads them. The new Pods in this comparison have no files.`},
+		{"restore", "Restoring a workspace on a new node", chartImage, `
+These times are for the download alone, until all files are on the node's disk. restic and tar read the same bucket.`},
 		{"sdk", "Saving, forking and rewinding", callTable, `
-These calls use the same workspace. After the first save, each save follows a change of one line.`},
-		{"wake", "Waking a sandbox", chartImage, `
-A sleeping sandbox wakes in a warm Pod, with its workspace. agent-sandbox's own resume starts a new Pod, which has no
-files to restore in this comparison.`},
+These calls use the workspace of Python packages. After the first save, each save follows a change of one line.`},
 		{"root", "Using an image as the root filesystem", chartImage, `
 A warm Pod switches to the requested image, while a cold sandbox is a new Pod with that image. In both cases, the node
 has already pulled the image.`},

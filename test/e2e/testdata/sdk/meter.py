@@ -2,16 +2,33 @@
 
 import json
 import os
+import subprocess
 import time
 import urllib.request
 from collections import defaultdict
 from contextlib import contextmanager
+from pathlib import Path
 
-from lab import get, until
+from lab import get, output, until
 
 URL = os.environ["BENCHMARK_URL"]
 # No event marks the end of the store's work in the background, so a silence of many round trips stands for it.
 SILENT_SECONDS = 0.5
+
+PACKAGES = Path(os.environ["SDK_PACKAGES"])
+FILE_SIZES = [path.stat().st_size for path in PACKAGES.glob("lib/**/*") if path.is_file()]
+PACKAGES_SIZE = {"Files": len(FILE_SIZES), "Bytes": sum(FILE_SIZES)}
+# This digest covers the name, content and mode of each file. It is the same with busybox and with GNU's programs.
+DIGEST = "{ find lib -type f -exec md5sum {} +; find lib -type f -exec stat -c '%a %n' {} +; } | LC_ALL=C sort | md5sum"
+PACKAGES_DIGEST = subprocess.check_output(DIGEST, shell=True, cwd=PACKAGES, text=True).strip()
+
+
+def install_packages(sandbox):
+    output(sandbox, f"wget -qO- {URL}/lib.tar | tar -x", timeout=600)
+
+
+def verify_packages(sandbox):
+    assert output(sandbox, DIGEST, timeout=600) == PACKAGES_DIGEST
 
 
 def traffic():

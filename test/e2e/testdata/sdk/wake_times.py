@@ -1,4 +1,4 @@
-"""Measures a command to a sleeping sandbox and its alternatives, and prints wakeTimes in JSON."""
+"""Measures wakes and a first fork beside new Pods, until a command's output, and prints wakeTimes in JSON."""
 
 import json
 import os
@@ -6,13 +6,14 @@ import time
 
 import k8s_agent_sandbox
 from kubernetes import client, config
-from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, get, kubectl, output, until
-from meter import URL, Meter
+from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, cold_pool, get, kubectl, output, until
+from meter import PACKAGES_SIZE, Meter, install_packages, verify_packages
 from node_mounts import Workspace
 from node_mounts.sandboxes import SandboxClient
 
 TURNS = 3
 POLL_INTERVAL = 0.02
+FIRST_COMMAND = "echo $API_KEY $(cat note)"
 
 meter = Meter()
 ours, plain = SandboxClient(**OPTIONS, idle_timeout=3600), k8s_agent_sandbox.SandboxClient(CONNECTION)
@@ -24,12 +25,32 @@ def node_of(sandbox):
     return get("pod", sandbox.get_pod_name())["spec"]["nodeName"]
 
 
-def measure_wake(name, sandbox, note):
-    output(sandbox, f"echo {note} >note")
+def measure_fork(parent):
+    output(parent, "echo forked >note")
+    with meter.measure("Fork"):
+        fork = parent.fork()
+        printed = output(fork, FIRST_COMMAND)
+    assert printed == f"{user.key} forked"
+    assert node_of(fork) == node_of(parent)
+    return fork
+
+
+def measure_wake(name, pool, mounts):
+    """Changes one line, lets the sandbox sleep, and wakes it in a pool, whose Pods are all on one node."""
+    sandbox = ours.create_sandbox(pool, user=user.name, mounts=mounts)  # A call's pool applies to the next Pod.
+    output(sandbox, f"echo {name} >note")
     sandbox.suspend()
     with meter.measure(name):
-        printed = output(sandbox, "echo $API_KEY $(cat note)")
-    assert printed == f"{user.key} {note}"
+        printed = output(sandbox, FIRST_COMMAND)
+    assert printed == f"{user.key} {name}"
+    return sandbox
+
+
+def measure_cold_pod(pool):
+    with meter.measure("ColdPod"):
+        sandbox = ours.create_sandbox(pool, user=user.name)
+        output(sandbox, "true")
+    sandbox.terminate()
 
 
 def measure_resume(sandbox):
@@ -49,23 +70,28 @@ def measure_resume(sandbox):
         output(sandbox, "true")
 
 
-suspendable = plain.create_sandbox("plain", NAMESPACE)
-for turn in range(TURNS):
-    # Each turn has a new workspace, of which the second node has nothing.
-    mounts = [KEYS, Workspace(f"app-{turn}", "app", size="512Mi")]
+def measure_workspace(name, verify):
+    """The workspace is new, so the second node has nothing of it."""
+    mounts = [KEYS, Workspace(name, "app", size="512Mi")]
     sandbox = ours.create_sandbox(POOL, user=user.name, mounts=mounts)
     first_node = node_of(sandbox)
-    output(sandbox, f"wget -qO- {URL}/lib.tar | tar -x", timeout=600)
-    files = output(sandbox, "find lib -type f | wc -l")
-    measure_wake("SameNode", sandbox, turn)
-    assert node_of(sandbox) == first_node
-    measure_resume(suspendable)
+    install_packages(sandbox)
+    sandbox.checkpoint()
 
-    # A call's pool applies to the next Pod.
-    sandbox = ours.create_sandbox(f"{POOL}-elsewhere", user=user.name, mounts=mounts)
-    measure_wake("OtherNode", sandbox, "moved")
-    assert node_of(sandbox) != first_node
-    assert output(sandbox, "find lib -type f | wc -l") == files
+    fork = measure_fork(sandbox)
+    verify(fork)
+    fork.terminate()
+    for wake, pool in ("SameNode", POOL), ("NewNode", f"{POOL}-elsewhere"), ("Return", POOL):
+        sandbox = measure_wake(wake, pool, mounts)
+        assert (node_of(sandbox) == first_node) == (pool == POOL)
+        verify(sandbox)
     sandbox.terminate()
+
+
+suspendable, without_warm_pods = plain.create_sandbox("plain", NAMESPACE), cold_pool()
+for turn in range(TURNS):
+    measure_workspace(f"app-{turn}", verify=verify_packages if turn == 0 else lambda _: None)
+    measure_cold_pod(without_warm_pods)
+    measure_resume(suspendable)
 suspendable.terminate()
-print(json.dumps({"Files": int(files)} | meter.calls))
+print(json.dumps(PACKAGES_SIZE | {"Calls": meter.calls}))
