@@ -95,7 +95,7 @@ check-python: $(call assets,kubernetes helm commands) ## lint, type-check and te
 check-workflows: ## lint the GitHub workflows and the scripts (micromamba)
 	$(ASSET) workflow-linters -- actionlint
 	$(ASSET) workflow-linters -- shellcheck $(addprefix tools/,asset base-images build-images docker-runc emulate image-index \
-		kubernetes-programs publish quickstart release root-assets runtimes soak version wine with-docker)
+		kubernetes-programs publish quickstart release restore-trees root-assets runtimes soak version wine with-docker)
 # Not part of `make check`: it needs vuln.go.dev, and its result changes without a commit.
 check-vulnerabilities:
 	GOOS=linux $(ASSET) govulncheck -- govulncheck ./cmd/... ./api/... ./client/... ./grant/...

@@ -41,6 +41,8 @@ type cluster struct {
 	config string // kubeconfig of the agent and of the bare responder
 	names  grant.Names
 	follow *follower
+	// timeout limits the wait for an event of a Pod.
+	timeout time.Duration
 }
 
 func newCluster(b *testing.B) *cluster {
@@ -63,7 +65,7 @@ func newCluster(b *testing.B) *cluster {
 	must(b, err)
 	c := &cluster{
 		b: b, client: client, pods: client.CoreV1().Pods(namespace),
-		config: server.Kubeconfig(b, "agent"), names: grant.NamesFor(""),
+		config: server.Kubeconfig(b, "agent"), names: grant.NamesFor(""), timeout: timeout,
 	}
 	c.follow = newFollower(b, c.pods, c.names)
 	return c
@@ -207,7 +209,7 @@ func (p *remotePod) clear() error {
 }
 
 // until waits for an event of the Pod.
-func (p *remotePod) until(is func(event) bool) (event, error) { return p.within(timeout, is) }
+func (p *remotePod) until(is func(event) bool) (event, error) { return p.within(p.c.timeout, is) }
 
 // within waits up to timeout for a matching event of the Pod.
 func (p *remotePod) within(timeout time.Duration, is func(event) bool) (event, error) {

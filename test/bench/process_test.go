@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -36,10 +37,11 @@ type process struct {
 
 // build compiles a program as it is shipped: this binary, with everything that tests
 // need in it, would be larger in memory and slower to start.
-func build(b *testing.B, program string) string {
+func build(b *testing.B, program string, flags ...string) string {
 	b.Helper()
 	path := filepath.Join(b.TempDir(), filepath.Base(program))
-	out, err := exec.Command("go", "build", "-o", path, "github.com/datalayer/node-mounts/"+program).CombinedOutput()
+	args := slices.Concat([]string{"build", "-o", path}, flags, []string{"github.com/datalayer/node-mounts/" + program})
+	out, err := exec.Command("go", args...).CombinedOutput()
 	if err != nil {
 		b.Fatalf("building %s: %v\n%s", program, err, out)
 	}

@@ -28,7 +28,7 @@ same machine, with %[5]s and %[6]s MB/s for each request. No real cloud was used
 	r.storeBucketTargets(s)
 
 	r.printf(`
-In milliseconds: median (maximum) of %d. A restore is on a node that has nothing cached, and includes a sync.
+In milliseconds: median (maximum) of %d.
 `, s.scale.rounds)
 	r.table("What", "took", "requests", "kB up", "kB down")
 	row := func(what string, t transfer) {
@@ -38,8 +38,6 @@ In milliseconds: median (maximum) of %d. A restore is on a node that has nothing
 	row("restic's first backup", s.resticBackup)
 	row("save of one more line", s.smallSave)
 	row("restic's backup of that", s.resticSmall)
-	row("restore", s.restore)
-	row("restic's restore", s.resticRestore)
 
 	r.printf(`
 The node agents' requests in a working day: the packages are installed, and %d turns each change %d files of 10 kB and are
@@ -59,12 +57,8 @@ func (r *report) storeBucketTargets(s storeBucketResult) {
 	idle := s.idle.Requests() - s.idleInquiries
 	r.row("an idle workspace takes one a minute", yes(idle <= 1+int(s.scale.idle/time.Minute)),
 		fmt.Sprintf("%d in %s, with a save due every %s; %d of the nodes' own periodic listings", idle, s.scale.idle, idleInterval, s.idleInquiries))
-	faster := func(what string, ours, restic transfer) {
-		times := ratio(ours.took.p50(), restic.took.p50())
-		r.row(what+" takes less time than restic's", yes(times < 1), fmt.Sprintf("%.2f times", times))
-	}
-	faster("the first save", s.firstSave, s.resticBackup)
-	faster("the restore", s.restore, s.resticRestore)
+	times := ratio(s.firstSave.took.p50(), s.resticBackup.took.p50())
+	r.row("the first save takes less time than restic's", yes(times < 1), fmt.Sprintf("%.2f times", times))
 	fits := s.agentPeakRSS <= agentMemoryLimit && s.proxyPeakRSS <= proxyMemoryLimit
 	r.row(fmt.Sprintf("%d first saves at once fit the default memory", s.scale.drained), yes(fits),
 		fmt.Sprintf("node agent %d of %d MiB, store proxy %d of %d MiB; they took %s",

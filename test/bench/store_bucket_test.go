@@ -62,7 +62,6 @@ type storeBucketResult struct {
 	resticVersion              string
 	firstSave, resticBackup    transfer
 	smallSave, resticSmall     transfer
-	restore, resticRestore     transfer
 	idle, day                  storetest.Counts
 	idleInquiries              int // the requests among idle that a node makes without any workspace
 	drain                      time.Duration
@@ -161,17 +160,26 @@ func startStoreNode(in *world, name, storeProxy string, minio *storetest.S3, fro
 	return n
 }
 
-// createWorkspace does what the controller does, and returns the grant of an empty workspace that saves only on request.
+func (n storeNode) bucket() proxy.Client {
+	return proxy.Client{Socket: n.socket, Dir: ".", Timeout: timeout}
+}
+
 func (w *storeBucketWorld) createWorkspace() grant.Mount {
 	w.b.Helper()
 	w.workspaces++
-	id := fmt.Sprintf("%016x", w.workspaces)
-	series := records.Series{Storage: proxy.Client{Socket: w.nodes[0].socket, Dir: ".", Timeout: timeout}, Dir: storedir.Dir(namespace, id)}
-	_, err := series.Commit(w.b.Context(), records.Record{Object: records.Object{Kind: records.KindWorkspace, Namespace: namespace, Name: "bench"}})
-	must(w.b, err)
+	return w.nodes[0].createWorkspace(w.workspaces, w.scale.size)
+}
+
+// createWorkspace does what the controller does, and returns the grant of an empty workspace that saves only on request.
+func (n storeNode) createWorkspace(number int, size int64) grant.Mount {
+	n.b.Helper()
+	id := fmt.Sprintf("%016x", number)
+	series := records.Series{Storage: n.bucket(), Dir: storedir.Dir(namespace, id)}
+	_, err := series.Commit(n.b.Context(), records.Record{Object: records.Object{Kind: records.KindWorkspace, Namespace: namespace, Name: "bench"}})
+	must(n.b, err)
 	m := emptyCopy()
 	m.Workspace = "bench@" + id
-	m.Size = w.scale.size
+	m.Size = size
 	m.SaveInterval = time.Hour
 	return m
 }
@@ -202,23 +210,14 @@ func (w *storeBucketWorld) compareWithRestic(out *storeBucketResult, round int) 
 		return time.Since(began)
 	}
 	restic("", "init")
-	p, other := w.pods[0], w.nodes[1]
-	m, dir := w.mountWithPackages(p)
+	p := w.pods[0]
+	_, dir := w.mountWithPackages(p)
 	w.measure(&out.firstSave, func() time.Duration { return w.save(p) })
 	w.measure(&out.resticBackup, func() time.Duration { return restic(dir, "backup", ".") })
 	w.appendLine(filepath.Join(dir, "node_modules", w.scale.editedFile))
 	w.measure(&out.smallSave, func() time.Duration { return w.save(p) })
 	w.measure(&out.resticSmall, func() time.Duration { return restic(dir, "backup", ".") })
 	must(w.b, p.clear())
-
-	// Nothing is deleted between the rounds: ext4 is slow to reuse inodes that were just freed.
-	restored := diskFolder(w.b)
-	w.measure(&out.restore, func() time.Duration { return other.mount(other.pods[0], m) })
-	w.measure(&out.resticRestore, func() time.Duration {
-		return restic("", "restore", "latest", "--cache-dir", diskFolder(w.b), "--target", restored) + w.command("sync", "--file-system", restored)
-	})
-	w.command("diff", "--recursive", "--no-dereference", restored, other.mountPath(other.pods[0]))
-	must(w.b, other.pods[0].clear())
 }
 
 // measureDay installs the packages in the first session, and continues each later one on the other node.

@@ -37,10 +37,6 @@ has the CPU share of its request of %dm, and a neighbour that has requested the 
 	row("longest commit during a save", s.quietPause)
 	row("longest commit during a save, busy node", s.busyPause)
 	row("that save", s.busySave)
-	row("resume of `node_modules` on another node", s.otherNode)
-	row("unpacking its tar, and a sync", s.unpack)
-	row("resume of `node_modules` on the same node", s.sameNode)
-	row("bind of a home folder", s.bind)
 	return r.part("store", nil)
 }
 
@@ -58,8 +54,6 @@ func (r *report) storeTargets(s storeResult) {
 	}
 	pause := s.busyPause.most()
 	r.row("on a busy node, a save pauses the database's writer for at most 3 s", yes(pause <= 3*time.Second), fmt.Sprintf("%.1f s", pause.Seconds()))
-	within("a resume on another node within 1.3 times unpacking the tar and a sync", 1.3, ratio(s.otherNode.p50(), s.unpack.p50()))
-	within("a resume on the same node within 2 times a bind", 2, ratio(s.sameNode.p50(), s.bind.p50()))
 }
 
 func kilobytes(bytes int64) string { return fmt.Sprintf("%.1f", float64(bytes)/1e3) }

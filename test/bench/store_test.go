@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -52,7 +51,6 @@ type storeResult struct {
 	resticVersion                      string
 	firstTree, line, rename, renameTop storedChange
 	firstDatabase, rows                storedChange
-	sameNode, otherNode, unpack, bind  samples
 	quietPause, busyPause, busySave    samples
 	took                               time.Duration
 }
@@ -81,7 +79,7 @@ func BenchmarkStore(b *testing.B) {
 }
 
 // run runs a program in dir, and returns its output and the processor time of all its processes.
-func (w *storeWorld) run(dir, program string, args ...string) (output string, cpu time.Duration) {
+func (w *copiesWorld) run(dir, program string, args ...string) (output string, cpu time.Duration) {
 	w.b.Helper()
 	cmd := exec.Command(program, args...)
 	cmd.Dir = dir
@@ -155,7 +153,7 @@ func (w *storeWorld) installPackages() string {
 	return project
 }
 
-// measureTree measures the saves and resumes of a node_modules.
+// measureTree measures the saves of a node_modules.
 func (w *storeWorld) measureTree(out *storeResult) {
 	w.b.Helper()
 	project := w.installPackages()
@@ -170,42 +168,4 @@ func (w *storeWorld) measureTree(out *storeResult) {
 	must(w.b, os.Rename(c.dir+"/node_modules", c.dir+"/renamed"))
 	out.renameTop = c.storeThreeWays("`node_modules` itself renamed")
 	must(w.b, c.pod.clear())
-	c.measureSameNode(out)
-	c.measureOtherNodes(out)
-}
-
-func (c *comparedWorkspace) measureSameNode(out *storeResult) {
-	c.b.Helper()
-	bind := files(home(c.b, c.node, 0), target)
-	unix.Sync()
-	for range c.storeScale.rounds * c.scale.grants {
-		out.bind = append(out.bind, c.mount(c.pod, bind))
-		must(c.b, c.pod.clear())
-		out.sameNode = append(out.sameNode, c.mount(c.pod, c.grant))
-		must(c.b, c.pod.clear())
-	}
-}
-
-// measureOtherNodes moves the workspace back and forth between two nodes. Each move follows a change, so that the image
-// which the other node has kept is of no use.
-func (c *comparedWorkspace) measureOtherNodes(out *storeResult) {
-	c.b.Helper()
-	nodes := []*copiesWorld{c.addOtherNode(), c.copiesWorld}
-	for round := range c.storeScale.rounds {
-		// Nothing is deleted between the rounds: ext4 is slow to reuse inodes that were just freed.
-		unpacked := diskFolder(c.b)
-		unix.Sync()
-		began := time.Now()
-		c.run(unpacked, "bash", "-o", "pipefail", "-c", `zstd -d <"$0" | tar -x && sync --file-system .`, c.tar)
-		out.unpack = append(out.unpack, time.Since(began))
-
-		node := nodes[round%2]
-		pod := node.pods[0]
-		out.otherNode = append(out.otherNode, node.mount(pod, c.grant))
-		if round == 0 {
-			c.command("diff", "--recursive", "--no-dereference", unpacked, node.mountPath(pod))
-		}
-		must(c.b, os.WriteFile(filepath.Join(node.mountPath(pod), fmt.Sprint("move", round)), nil, 0o644))
-		must(c.b, pod.clear())
-	}
 }

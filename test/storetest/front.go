@@ -186,7 +186,7 @@ func (f *Front) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	f.counts.Operations[request.Operation]++
 	f.counts.Uploaded += int64(len(body))
-	choose, changed, latency := f.choose, f.changed, f.latency
+	choose, changed, latency, bandwidth := f.choose, f.changed, f.latency, f.bandwidth
 	f.mu.Unlock()
 	await.SimulatedLatency(latency + f.transferTime(len(body)))
 
@@ -194,6 +194,10 @@ func (f *Front) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fault := choose(request)
 	switch fault {
 	case None:
+		if bandwidth > 0 {
+			f.stream(w, kept)
+			return
+		}
 		f.respond(w, f.execute(kept))
 		return
 	case Duplicate:
@@ -237,8 +241,8 @@ func (f *Front) transferTime(size int) time.Duration {
 	return time.Duration(int64(size) * int64(time.Second) / f.bandwidth)
 }
 
-// execute sends a request to the server. It keeps the Host header, which is signed.
-func (f *Front) execute(r received) *httptest.ResponseRecorder {
+// forward sends a request to the server. It keeps the Host header, which is signed.
+func (f *Front) forward(r received) (*http.Response, error) {
 	out := r.Clone(context.Background())
 	out.RequestURI = ""
 	out.URL.Scheme, out.URL.Host, _ = strings.Cut(f.server.Endpoint, "://")
@@ -247,8 +251,43 @@ func (f *Front) execute(r received) *httptest.ResponseRecorder {
 	if len(r.body) > 0 {
 		out.Body = io.NopCloser(bytes.NewReader(r.body))
 	}
+	return f.transport.RoundTrip(out)
+}
+
+// stream passes the response on at the front's bandwidth, so that a client can work on its start meanwhile.
+func (f *Front) stream(w http.ResponseWriter, r received) {
+	const partSize = 256 << 10
+	response, err := f.forward(r)
+	if err != nil {
+		w.WriteHeader(http.StatusBadGateway)
+		return
+	}
+	defer response.Body.Close()
+	maps.Copy(w.Header(), response.Header)
+	w.WriteHeader(response.StatusCode)
+	part := make([]byte, partSize)
+	for due := time.Now(); err == nil; {
+		var n int
+		n, err = io.ReadFull(response.Body, part)
+		f.countDownload(n)
+		due = due.Add(f.transferTime(n))
+		await.SimulatedLatency(time.Until(due))
+		if _, err := w.Write(part[:n]); err != nil {
+			return // the client has given up
+		}
+	}
+}
+
+func (f *Front) countDownload(size int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.counts.Downloaded += int64(size)
+}
+
+// execute returns the server's whole response.
+func (f *Front) execute(r received) *httptest.ResponseRecorder {
 	recorded := httptest.NewRecorder()
-	response, err := f.transport.RoundTrip(out)
+	response, err := f.forward(r)
 	if err == nil {
 		defer response.Body.Close()
 		recorded.Body.Grow(int(max(response.ContentLength, 0)) + bytes.MinRead)
@@ -264,9 +303,7 @@ func (f *Front) execute(r received) *httptest.ResponseRecorder {
 }
 
 func (f *Front) respond(w http.ResponseWriter, response *httptest.ResponseRecorder) {
-	f.mu.Lock()
-	f.counts.Downloaded += int64(response.Body.Len())
-	f.mu.Unlock()
+	f.countDownload(response.Body.Len())
 	await.SimulatedLatency(f.transferTime(response.Body.Len()))
 	maps.Copy(w.Header(), response.Header())
 	w.WriteHeader(response.Code)
