@@ -17,6 +17,7 @@ FIRST_COMMAND = "echo $API_KEY $(cat note)"
 
 meter = Meter()
 ours, plain = SandboxClient(**OPTIONS, idle_timeout=3600), k8s_agent_sandbox.SandboxClient(CONNECTION)
+sleepless = SandboxClient(**OPTIONS)  # A sandbox without a workspace cannot sleep.
 administrator = client.CustomObjectsApi(config.new_client_from_config(os.environ["ADMIN_KUBECONFIG"]))
 user = User()
 
@@ -48,7 +49,7 @@ def measure_wake(name, pool, mounts):
 
 def measure_cold_pod(pool):
     with meter.measure("ColdPod"):
-        sandbox = ours.create_sandbox(pool, user=user.name)
+        sandbox = sleepless.create_sandbox(pool, user=user.name)
         output(sandbox, "true")
     sandbox.terminate()
 
@@ -90,8 +91,8 @@ def measure_workspace(name, verify):
 
 suspendable, without_warm_pods = plain.create_sandbox("plain", NAMESPACE), cold_pool()
 for turn in range(TURNS):
-    measure_workspace(f"app-{turn}", verify=verify_packages if turn == 0 else lambda _: None)
     measure_cold_pod(without_warm_pods)
     measure_resume(suspendable)
+    measure_workspace(f"app-{turn}", verify=verify_packages if turn == 0 else lambda _: None)
 suspendable.terminate()
 print(json.dumps(PACKAGES_SIZE | {"Calls": meter.calls}))
