@@ -278,20 +278,21 @@ func (d directory) mountBase(base Base) error {
 }
 
 // mountAll mounts the image, then the base, then the overlay.
-func (d directory) mountAll(ctx context.Context, lower lowerLayers) error {
-	if err := d.mountDisk(ctx); err != nil {
+func (c *Copy) mountAll(ctx context.Context, lower lowerLayers) error {
+	if err := c.mountDisk(ctx); err != nil {
 		return err
 	}
-	if err := d.mountBase(lower.base); err != nil {
+	if err := c.mountBase(lower.base); err != nil {
 		return err
 	}
 	if lower.base.BeforeMount != nil {
-		lower.base.BeforeMount(d.join(baseDir), lower.SnapshotDir)
+		lower.base.BeforeMount(c.join(baseDir), lower.SnapshotDir)
 	}
-	merged, err := deadline.Do(ctx, d.threads, mountTimeout, func() (mnt.Detached, error) { return d.newOverlay(lower) }, mnt.Detached.Close, d.budgetKey())
+	merged, err := deadline.Do(ctx, c.threads, mountTimeout, func() (mnt.Detached, error) { return c.newOverlay(lower) }, mnt.Detached.Close, c.budgetKey())
 	if err != nil {
 		return fmt.Errorf("mounting the copy's overlay: %w", err)
 	}
 	defer merged.Close()
-	return d.attach(merged, mergedDir)
+	c.copyUp(ctx, merged, lower.Record)
+	return c.attach(merged, mergedDir)
 }

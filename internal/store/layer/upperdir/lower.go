@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // lowerLayers records in entries what they cover in the lower layers of a stack. A reader of the tree does not have
@@ -19,10 +20,15 @@ import (
 type lowerLayers struct {
 	pinned, snapshot, base *directory
 	dirs                   format.Parents[position]
+	// pinnedLinks holds, for each file with hard links that is the same as one of Stack.Pinned, the link of that one.
+	pinnedLinks *table.Dense[uint64]
 }
 
 func newLowerLayers(s Stack) *lowerLayers {
-	return &lowerLayers{pinned: newDirectory(s.Pinned), snapshot: newDirectory(s.Snapshot), base: newDirectory(s.Base)}
+	return &lowerLayers{
+		pinned: newDirectory(s.Pinned), snapshot: newDirectory(s.Snapshot), base: newDirectory(s.Base),
+		pinnedLinks: table.NewDense[uint64](s.Tables),
+	}
 }
 
 // annotate sets the coverage of the next entry in the order of keys. If only the content can tell whether e is the same
@@ -45,6 +51,25 @@ func (l *lowerLayers) annotate(ctx context.Context, e *format.Entry) (file *lowe
 	}
 	l.dirs.Push(e.Key, at)
 	return nil, err
+}
+
+// annotateLink follows the comparison of e's content. A further hard link is the same as what it covers if the first
+// name is, and if both cover one file of a fork's pinned checkpoint, as after a copy-up of all its names.
+func (l *lowerLayers) annotateLink(ctx context.Context, e *format.Entry) error {
+	if e.Repeated {
+		e.Same = l.pinnedLinks.Get(e.Link) != 0 // the index misses a write to the file
+	}
+	if e.Link == 0 || !e.Same {
+		return nil
+	}
+	covered, err := l.pinned.opener().Lookup(ctx, format.Join(l.dirs.Of(e.Key).pinned, e.Name()))
+	switch {
+	case e.Repeated:
+		e.Same = covered != nil && covered.Link == l.pinnedLinks.Get(e.Link)
+	case covered != nil:
+		l.pinnedLinks.Set(e.Link, covered.Link)
+	}
+	return err
 }
 
 // compare compares e with the entry of the topmost layer that contains its name.

@@ -105,6 +105,9 @@ func (s *saver) save(ctx context.Context) (layer.Result, error) {
 		if err := s.complete(ctx, below, e); err != nil {
 			return err
 		}
+		if err := below.annotateLink(ctx, e); err != nil {
+			return err
+		}
 		nextIndex.add(e)
 		return tree.Add(ctx, format.ResolveAbsent(e))
 	})
