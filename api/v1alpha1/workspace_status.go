@@ -138,6 +138,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	NodeName Text `json:"nodeName,omitempty"`
+	// lastNodeName is the node that has last mounted the workspace, and so probably has its files in a cache. Until a
+	// fork is mounted, it is the node of the workspace that was forked. Clients prefer that node for the next Pod.
+	//
+	// +optional
+	LastNodeName Text `json:"lastNodeName,omitempty"`
 	// nodeUID is the UID of the Node that holds the workspace's writable copy. It is cleared when the Node is deleted
 	// or its agent no longer finds the copy, so that a new Node with the same name does not cancel a takeover.
 	//

@@ -1125,6 +1125,13 @@ spec:
                 maximum: 2147483647
                 minimum: 1
                 type: integer
+              lastNodeName:
+                description: |-
+                  lastNodeName is the node that has last mounted the workspace, and so probably has its files in a cache. Until a
+                  fork is mounted, it is the node of the workspace that was forked. Clients prefer that node for the next Pod.
+                maxLength: 1024
+                minLength: 1
+                type: string
               lastUsedAt:
                 description: |-
                   lastUsedAt is the time of the last mount, unmount or checkpoint. While podName is set, the workspace is in use

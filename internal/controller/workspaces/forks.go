@@ -81,6 +81,7 @@ func (r *reconciler) createFork(ctx context.Context, w *v1alpha1.Workspace, dir 
 		return records.Record{}, err
 	}
 	inheritBase(w, origin)
+	w.Status.LastNodeName = origin.object.Status.LastNodeName
 	size := cmp.Or(w.Spec.Size, origin.object.Status.Size)
 	if origin.head.IsFork() && size.Cmp(*origin.object.Status.Size) < 0 { // it starts with the changes of its origin
 		size = origin.object.Status.Size

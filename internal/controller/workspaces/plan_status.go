@@ -49,6 +49,7 @@ func (p *planner) copyHead() {
 		meta.RemoveStatusCondition(&status.Conditions, v1alpha1.ConditionSaved)
 	}
 	status.Writer, status.PodName, status.NodeName = writer.ID, writer.Pod, writer.Node
+	status.LastNodeName = cmp.Or(catalog.Truncate(head.Writer.Node), status.LastNodeName)
 	status.PodUID = catalog.Truncate(writer.PodUID)
 	status.NodeUID = string(p.node.uid)
 	if p.node.hasLostCopy {

@@ -26,7 +26,7 @@ type outline struct {
 }
 
 // hiddenFields differ between runs, or only repeat others.
-var hiddenFields = regexp.MustCompile(`^(conditions|base\.(summary|git)|inodes|used|podName|nodeName|target|historyBytes|storeID)|(At|UID|[dD]igest|\.addedBytes|\.bytes|\.diskBytes)$`)
+var hiddenFields = regexp.MustCompile(`^(conditions|base\.(summary|git)|inodes|used|podName|nodeName|lastNodeName|target|historyBytes|storeID)|(At|UID|[dD]igest|\.addedBytes|\.bytes|\.diskBytes)$`)
 
 var storeDir = regexp.MustCompile(`team/[0-9a-f]{16}-[\w-]+`)
 

@@ -155,6 +155,7 @@ status:
   omitted: a
   podName: POD
   nodeName: a
+  lastNodeName: a
   nodeUID: a
   writer: a
   takeover: a
