@@ -20,7 +20,7 @@ const (
 	ClaimUIDLabel = "agents.x-k8s.io/claim-uid"
 
 	podNameAnnotation     = "agents.x-k8s.io/pod-name"     // on a Sandbox whose Pod has a different name
-	sandboxNameAnnotation = "agents.x-k8s.io/sandbox-name" // on a claim, set before its status
+	sandboxNameAnnotation = "agents.x-k8s.io/sandbox-name" // on a claim, set before its status, also by clients
 )
 
 // Resource identifies an API resource of agent-sandbox.
@@ -63,13 +63,14 @@ func PodName(sandbox metav1.Object) string {
 	return cmp.Or(sandbox.GetAnnotations()[podNameAnnotation], sandbox.GetName())
 }
 
-// SandboxName returns the name of the Sandbox that a claim names, or "".
+// SandboxName returns the name of the Sandbox that a claim names, or "". The status comes first, because a client sets
+// the annotation as a hint, which agent-sandbox may ignore. That Sandbox may belong to another claim.
 func SandboxName(claim metav1.Object) string {
 	var inStatus string
 	if whole, ok := claim.(*unstructured.Unstructured); ok {
 		inStatus, _, _ = unstructured.NestedString(whole.Object, "status", "sandbox", "name")
 	}
-	return cmp.Or(claim.GetAnnotations()[sandboxNameAnnotation], inStatus)
+	return cmp.Or(inStatus, claim.GetAnnotations()[sandboxNameAnnotation])
 }
 
 // GetFunc reads an object. It returns nil and no error if the object does not exist.

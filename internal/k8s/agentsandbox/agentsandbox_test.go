@@ -20,3 +20,11 @@ func TestAStrippedObjectIsSmallWhateverATenantWrites(t *testing.T) {
 		t.Errorf("%d bytes remain, with the Sandbox %q and the Pod %q", stripped.Size(), SandboxName(stripped), PodName(stripped))
 	}
 }
+
+func TestAClaimWhoseHintWasIgnoredNamesTheSandboxInItsStatus(t *testing.T) {
+	claim := &unstructured.Unstructured{Object: map[string]any{"status": map[string]any{"sandbox": map[string]any{"name": "assigned"}}}}
+	claim.SetAnnotations(map[string]string{sandboxNameAnnotation: "hinted"})
+	if whole, cached := SandboxName(claim), SandboxName(Strip(claim)); whole != "assigned" || cached != "assigned" {
+		t.Errorf("the claim names %q, and %q in the cache", whole, cached)
+	}
+}
