@@ -5,7 +5,7 @@ metadata: {name: application, namespace: datalayer-runtimes}
 spec:
   podTemplate:
     metadata:
-      labels: {runtime-pools.datalayer.io/node-mount-gateway: "true"}
+      labels: {app: application, runtime-pools.datalayer.io/node-mount-gateway: "true"}
     spec:
       terminationGracePeriodSeconds: 1   # sleep ignores SIGTERM; remove this for your application
       automountServiceAccountToken: false
@@ -14,6 +14,13 @@ spec:
         runAsGroup: 100
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:      # spreads the warm Pods over the nodes
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: application}
+            matchExpressions: [{key: agents.x-k8s.io/warm-pool-sandbox, operator: Exists}]
       initContainers:
         - name: wait-for-mounts       # the Pod joins the pool once its node can mount
           image: ghcr.io/datalayer/node-mounts:0.1.0   # the chart's image

@@ -10,6 +10,9 @@ metadata: {name: coding-agent, namespace: datalayer-runtimes}
 rules:
   - {apiGroups: [extensions.agents.x-k8s.io], resources: [sandboxclaims], verbs: [create, get, list, watch, patch, delete]}
   - {apiGroups: [agents.x-k8s.io], resources: [sandboxes], verbs: [get]}
+  # To find a warm Pod on the node that has a workspace's files.
+  - {apiGroups: [agents.x-k8s.io], resources: [sandboxes], verbs: [list]}
+  - {apiGroups: [extensions.agents.x-k8s.io], resources: [sandboxwarmpools, sandboxtemplates], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -28,6 +31,7 @@ kind: ClusterRole
 metadata: {name: delegate-coding-agent}
 rules:
   - {apiGroups: [mounts.datalayer.io], resources: [mountpolicies], resourceNames: [coding-agent], verbs: [delegate]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}   # to avoid a node that is being drained
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

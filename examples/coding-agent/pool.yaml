@@ -13,6 +13,13 @@ spec:
         runAsGroup: 100
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:      # a workspace starts fastest on its last node, so each node should have a warm Pod
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: assistant}
+            matchExpressions: [{key: agents.x-k8s.io/warm-pool-sandbox, operator: Exists}]
       initContainers:
         - name: copy-sandboxd         # so that it runs in any image
           image: sandboxd:v1.0.12

@@ -14,6 +14,13 @@ spec:
         runAsUser: 0                  # so that commands can run as the image's USER, or as any other
         runAsGroup: 0
         seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:      # a workspace starts fastest on its last node, so each node should have a warm Pod
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: any-image}
+            matchExpressions: [{key: agents.x-k8s.io/warm-pool-sandbox, operator: Exists}]
       initContainers:
         - name: copy-sandboxd
           image: sandboxd:v1.0.12

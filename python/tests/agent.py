@@ -73,7 +73,8 @@ def save_files(cluster: Cluster, workspace: str, **files: str | bytes) -> None:
 class Agent:
     """Reports on one Pod as its node would, and keeps its copies. The tests change the public attributes."""
 
-    def __init__(self, cluster: Cluster, pod: Json) -> None:
+    def __init__(self, cluster: Cluster, pod: Json, node: str = NODE) -> None:
+        self._node = node
         self.pod: str = pod["metadata"]["name"]
         self.uid: str = pod["metadata"]["uid"]
         self.failures: dict[str, str] = {}  # the codes without their prefix, by target
@@ -99,6 +100,13 @@ class Agent:
     def granted(self) -> dict[str, Json]:
         annotations = self._cluster.call("GET", self._path)["metadata"].get("annotations", {})
         return {m["target"]: m for m in json.loads(annotations.get(f"{GATEWAY}-mounts", "{}")).get("mounts", [])}
+
+    def end_pod(self) -> None:
+        self.__exit__()
+        for copy in self._copies.values():
+            if "workspace" in copy:
+                self._release(copy)
+        self._cluster.call("DELETE", self._path)
 
     def _run(self) -> None:
         while not self._stop.wait(0.05):
@@ -195,7 +203,7 @@ class Agent:
                 return False
             head["takeovers"] = [{"number": head["number"] + 1, "from": head["writer"]}]
             copy["changes_lost"] = {"cause": "takeover", "saved_at": "2026-01-01T00:00:00Z"}
-        writer = {"id": copy["id"], "node": NODE, "pod": self.pod, "pod_uid": self.uid}
+        writer = {"id": copy["id"], "node": self._node, "pod": self.pod, "pod_uid": self.uid}
         if not commit(
             directory, head | {"writer": writer, "released": False, "used_at": datetime.now(UTC).isoformat()}
         ):

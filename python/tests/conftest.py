@@ -30,6 +30,7 @@ from node_mounts.aio import AsyncClient
 CRDS = [
     *REPOSITORY.glob("charts/node-mounts/files/*.yaml"),
     REPOSITORY / "internal/controller/controllercmd/testdata/sandboxes.yaml",
+    REPOSITORY / "python/tests/pools.yaml",
 ]
 
 
@@ -102,6 +103,7 @@ def is_serving(directory: Path) -> bool:
             cluster.path("mountexports"),
             cluster.path("retaineddata"),
             "/apis/agents.x-k8s.io/v1beta1/sandboxes",
+            "/apis/extensions.agents.x-k8s.io/v1beta1/sandboxwarmpools",
         ]
         return all(cluster.http("GET", path).status == 200 for path in paths)
     except urllib3.exceptions.HTTPError:

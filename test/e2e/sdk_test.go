@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"crypto/rand"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -89,6 +90,9 @@ func (w sdkWorld) startPoolOf(t *testing.T, image, name, setting string) {
 	manifest, err := os.ReadFile("../../examples/coding-agent/pool.yaml")
 	must(t, err)
 	pool := strings.NewReplacer("python:3.11", image, "name: assistants", "name: "+name, "name: assistant", "name: "+name).Replace(string(manifest))
+	if strings.HasPrefix(setting, "affinity:") { // the spreading would outweigh a preference, unless all nodes count as one
+		pool = strings.Replace(pool, "topologyKey: kubernetes.io/hostname", "topologyKey: kubernetes.io/os", 1)
+	}
 	pool = strings.Replace(pool, "    spec:\n", "    spec:\n      "+setting+"\n", 1)
 	guideUser{w: w.world}.kubectl(t, pool, "apply", "-f", "-")
 	w.warmUp(t, name, 3)
@@ -161,6 +165,15 @@ func TestOneCallContinuesTheSandboxOfALostNode(t *testing.T) {
 	preference := "{weight: 100, preference: {matchFields: [{key: metadata.name, operator: In, values: [" + second.Name() + "]}]}}"
 	w.pytestInNewPool(t, "assistants", "affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: ["+preference+"]}}",
 		"test_lost_node.py -rP")
+}
+
+//soak:only sandboxes
+func TestSandboxesReturnToTheNodeWithTheirFiles(t *testing.T) {
+	w := newSDKWorld(t)
+	second := w.addNode(t)
+	w.service.env = append(w.service.env,
+		fmt.Sprintf("NODE_DISKS={%q: %q, %q: %q}", w.Name(), w.Path("var/lib"), second.Name(), second.Path("var/lib")))
+	w.pytestInNewPool(t, "assistants", "", "test_placement.py")
 }
 
 // TestTheSDKsSandboxesWorkUnderGVisor repeats the tests whose results can depend on the runtime.

@@ -57,6 +57,8 @@ RETAINED = Resource("mounts.datalayer.io", "v1alpha1", "retaineddata", "Retained
 EXPORTS = Resource("mounts.datalayer.io", "v1alpha1", "mountexports", "MountExport")
 CLAIMS = Resource("extensions.agents.x-k8s.io", "v1beta1", "sandboxclaims", "SandboxClaim")
 SANDBOXES = Resource("agents.x-k8s.io", "v1beta1", "sandboxes", "Sandbox")
+POOLS = Resource(CLAIMS.group, CLAIMS.version, "sandboxwarmpools", "SandboxWarmPool")
+TEMPLATES = Resource(CLAIMS.group, CLAIMS.version, "sandboxtemplates", "SandboxTemplate")
 
 
 class Transport(Protocol):
@@ -177,6 +179,11 @@ class Api:
             options["_continue"] = page["metadata"].get("continue")
             if not options["_continue"]:
                 return items
+
+    async def list_cached(self, resource: Resource, namespace: str, labels: str) -> Sequence[Json]:
+        """Reads the API server's cache, which may be behind. For `list`, it may read the whole namespace from etcd."""
+        listed = await self._custom("list", resource, namespace, label_selector=labels, resource_version="0")
+        return tuple(listed["items"])
 
     async def select(self, resource: Resource, namespace: str, fields: dict[str, str]) -> Sequence[Json]:
         """Returns the objects whose fields have these values, with one request.

@@ -25,6 +25,7 @@ from ._failures import with_reasons
 from ._lease import has_expired
 from ._opening import Check, Opening
 from ._owners import bindings_of, check_user
+from ._placement import Placement
 from ._request import CREATOR_LABEL, IfExists, Request, check_seconds, claim_spec, idle_timeout_of
 from ._rewind import Rewind
 from ._root import check_root
@@ -64,6 +65,7 @@ class Claims:
         self._lifetime = lifetime
         self._idle_timeout = idle_timeout
         self._id = secrets.token_hex(8)
+        self._placement = Placement()
         self._named: set[tuple[str, str]] = set()  # the namespaces and names of the calls with a claim_name
         # The SDK keeps the sandboxes that it tracks. These end by falling asleep.
         self._untracked: WeakSet[Any] = WeakSet()
@@ -113,7 +115,10 @@ class Claims:
         return self._sandbox_for(session)
 
     async def _run(self, request: Request, timeout: float, check: Check) -> Session:
-        return await Opening(self._sdk, self._call, request, timeout).run(check)
+        return await self._opening(request, timeout).run(check)
+
+    def _opening(self, request: Request, timeout: float) -> Opening:
+        return Opening(self._sdk, self._call, self._placement, request, timeout)
 
     async def _check(self, session: Session) -> None:
         runtime = self.new_runtime(session)
@@ -283,14 +288,10 @@ class Claims:
     async def open_forks(self, origin: Session, request: Request, count: int, deadline: float) -> list[Any]:
         """Requests all claims and mounts before it waits, so that the forks start concurrently."""
         request = replace(request, name="", if_exists=IfExists.FAIL, new_workspace=None, labels={})
-        openings = [
-            Opening(self._sdk, self._call, request.completed(origin.names), deadline - time.monotonic())
-            for _ in range(count)
-        ]
+        openings = [self._opening(request.completed(origin.names), deadline - time.monotonic()) for _ in range(count)]
         try:
-            sessions = [await opening.begin() for opening in openings]
-            for opening, session in zip(openings, sessions, strict=True):
-                await opening.finish(session, self._check)
+            begun = [(opening, await opening.begin()) for opening in openings]
+            sessions = [await opening.run(self._check, session) for opening, session in begun]
         except BaseException as error:
             for opening in openings:
                 await opening.release(error)

@@ -16,6 +16,7 @@ from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mo
 from .._input import deadline_after
 from .._keys import Keys
 from .._mounts import Workspace, generated_names
+from .._object_names import Names
 from .._operations import Operations
 from .._retained import until_deleted
 from .._takeover import find_stranded, name_takeover
@@ -23,6 +24,7 @@ from .._types import Json
 from ._failures import until_ready, warn_of_lost_copies
 from ._lease import has_ended, has_expired, shutdown_time
 from ._owners import bindings_of, check_user, not_this_users
+from ._placement import Placement
 from ._request import IDLE_LABEL, STARTING_LABEL, IfExists, Request, idle_timeout_of, is_copy
 from ._session import Session
 from ._temporary import delete_generated
@@ -43,11 +45,14 @@ Check = Callable[[Session], Awaitable[None]]
 
 
 class Opening:
-    """One request for a sandbox. `sdk` is our client. Call `run`, or else `begin`, `finish` and `release`."""
+    """One request for a sandbox. `sdk` is our client. Call `run`, if desired after `begin`."""
 
-    def __init__(self, sdk: Any, call: Callable[[float], Operations], request: Request, timeout: float) -> None:
+    def __init__(
+        self, sdk: Any, call: Callable[[float], Operations], placement: Placement, request: Request, timeout: float
+    ) -> None:
         self._sdk = sdk
         self._call = call
+        self._placement = placement
         self._request = request
         self._deadline = deadline_after(timeout)
         self._id = secrets.token_hex(8)
@@ -63,20 +68,29 @@ class Opening:
     def _api(self) -> Api:
         return self._call(self._remaining()).api
 
-    async def run(self, check: Check) -> Session:
+    async def run(self, check: Check, begun: Session | None = None) -> Session:
         try:
             for _ in range(MAX_ATTEMPTS - 1):
                 try:
-                    return await self.finish(await self.begin(), check)
+                    return await self._finish(begun or await self.begin(), check)
                 except Exception as error:
-                    if not await self._has_lost_race(error) and not await self._abandon_lost_pod(error):
+                    if not await self._prepare_retry(error):
                         raise
+                begun = None
                 await self._api.transport.sleep(RETRY_INTERVAL)
-            return await self.finish(await self.begin(), check)
+            return await self._finish(await self.begin(), check)
         except BaseException as error:
             await self.release(error)
             await name_takeover(self._api, error, self._request.namespace, self._workspaces().values())
             raise
+
+    async def _prepare_retry(self, error: Exception) -> bool:
+        """Returns False if another attempt is futile."""
+        is_misplaced = self._session is not None and self._placement.note_failure(self._session.lease.object, error)
+        if is_misplaced and self._remaining() > 0:
+            await self.release(error)
+            return True
+        return await self._has_lost_race(error) or await self._abandon_lost_pod(error)
 
     def _workspaces(self) -> dict[str, str]:
         """Returns the objects' names by target, as far as they are known before the claim exists."""
@@ -125,7 +139,7 @@ class Opening:
             if self._remaining() <= 0:
                 raise timeout_error("InProgress", f"an earlier SandboxClaim {request.name} is still starting or ending")
 
-    async def finish(self, session: Session, check: Check) -> Session:
+    async def _finish(self, session: Session, check: Check) -> Session:
         await self._until_ready(session)
         if self._until_mounted:
             await self._until_mounted()
@@ -158,6 +172,7 @@ class Opening:
                 await self._call(self._remaining()).workspaces.check_mount(mount, request.namespace)
         if not (claim := await self._create_claim()):
             return None
+        self._placement.note_created(claim)
         session = Session(self._call, claim, request)
         self._use(session)
         if request.mounts:
@@ -173,9 +188,11 @@ class Opening:
     async def _create_claim(self) -> Json | None:
         """The SDK's create_sandbox would wait for the Pod, and remember the name for as long as its client lives."""
         request = self._request
-        labels = request.all_labels(self._call(0).policy)
+        once = self._call(0)  # its requests are not retried
+        labels = request.all_labels(once.policy)
         labels |= {STARTING_LABEL: self._id, CREATED_BY_LABEL: "python-client"}
         annotations = {CLIENT_REQUEST_TIME_ANNOTATION: datetime.now(UTC).isoformat()}
+        annotations |= await self._placement.annotations(once.api, request, Names(once.policy, request.user))
         if self._sdk.tracing_manager and (context := self._sdk.tracing_manager.get_trace_context_json()):
             annotations["opentelemetry.io/trace-context"] = context
         metadata = {"namespace": request.namespace, "name": request.name, "labels": labels, "annotations": annotations}
