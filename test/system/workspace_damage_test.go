@@ -58,7 +58,8 @@ func oneByteIsDamaged(w *workspaceWorld) {
 	w.write("w/later")
 	must(w.t, w.api.Delete(w.t.Context(), w.binding))
 	w.awaitStatus("the release", func(s v1alpha1.WorkspaceStatus) bool { return s.Writer == "" })
-	w.n.agent.Kill() // the next one has no kept image
+	w.n.agent.Kill()
+	must(w.t, os.RemoveAll(filepath.Join(w.n.Root, "cow/saved")))
 	w.flipByte(victim)
 	w.startAgent(agentOptions{podUID: string(w.agentPod.UID)})
 

@@ -118,7 +118,7 @@ func (s *sharedNode) attack(t *testing.T, tree hostileTree, base *v1alpha1.GitSo
 	})
 	s.whileAdaWorks(t, "restore", func() {
 		eve.end()
-		s.dropKeptImages(t)
+		s.dropCaches(t)
 		eve = s.newSandbox(t, tree.name, template)
 		mustContain(t, eve.workdir(), samples)
 		eve.end()
@@ -194,18 +194,14 @@ func (s *sharedNode) extract(w *workspaceWorld) string {
 	return output
 }
 
-// dropKeptImages deletes the node's images of released workspaces, so that the next mount restores from the store.
-func (s *sharedNode) dropKeptImages(t *testing.T) {
+// dropCaches deletes what the node keeps of released workspaces, so that the next mount restores from the store.
+func (s *sharedNode) dropCaches(t *testing.T) {
 	root := filepath.Join(s.ada.n.Root, "cow")
 	await.Until(t, "only Ada's copy to remain", func() bool {
 		copies, err := os.ReadDir(filepath.Join(root, "copies"))
 		return err == nil && len(copies) == 1
 	})
-	images, err := filepath.Glob(filepath.Join(root, "saved/*/disk.img"))
-	must(t, err)
-	for _, image := range images {
-		must(t, os.Remove(image))
-	}
+	must(t, os.RemoveAll(filepath.Join(root, "saved")))
 }
 
 func (w *workspaceWorld) workdir() string { return filepath.Join(w.VolumePath(), "w") }

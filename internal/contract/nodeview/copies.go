@@ -17,7 +17,11 @@ type Workspaces struct {
 	Saves, Restores, Resumes Results
 	FinalSaves               int
 	UnsavedSeconds           float64
+	Found                    Found
 }
+
+// Found counts the opens of workspaces that have stored files, by the best that the node had of those.
+type Found struct{ Copy, OutdatedCopy, Packs, Nothing int }
 
 // Results counts operations.
 type Results struct{ Successes, Failures int }

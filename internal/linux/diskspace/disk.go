@@ -75,17 +75,18 @@ func (d *Disk) trim(ctx context.Context) {
 	caches, _ := d.allCaches()
 	d.evictMu.Lock()
 	defer d.evictMu.Unlock()
-	for ctx.Err() == nil && !d.isMarginFree() {
+	for ctx.Err() == nil && !d.HasRoom(0) {
 		if !evictOne(caches) {
 			return
 		}
 	}
 }
 
-// isMarginFree reports whether the disk would admit a new mount that needs no space.
-func (d *Disk) isMarginFree() bool {
-	err := d.NewAllocation("").trySet(Admission, 0, Amount{})
-	return err == nil
+// HasRoom reports whether a cache may take that many more bytes without evicting anything.
+func (d *Disk) HasRoom(bytes int64) bool {
+	a := d.NewAllocation("")
+	defer a.Release()
+	return a.trySet(Admission, 0, Amount{Bytes: bytes}) == nil
 }
 
 // evictOne evicts one entry from the first cache that has an idle one. It returns false if none has.

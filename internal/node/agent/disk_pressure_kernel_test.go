@@ -135,7 +135,7 @@ func TestUnusedCachesGiveWayToCopiesAndToPods(t *testing.T) {
 	cached := func() int { return len(n.checkouts()) - 1 + len(unpackedSnapshots(n.Node)) }
 
 	cacheUnused(n, p, "1")
-	leaveFree(n.Node, admissionFloor+grant.MinSize-6*mebibyte)
+	leaveFree(n.Node, admissionFloor+grant.MinSize-10*mebibyte) // the checkout, the snapshot and its pack
 	hopeless := scratch("s")
 	hopeless.Size *= 2
 	mustRefuse(p, hopeless, grant.CodeNoSpace, "no room for 32 MiB more")

@@ -317,6 +317,7 @@ func TestAForkOfADamagedCheckpointIsRefusedUntilTheParentHasHealedIt(t *testing.
 	origin, parent, files := savedParent(n, "victim")
 	p, fork := n.RunningPod("fork"), forkFrom(n, parent, "fork@f1")
 	flipByte(n, files["victim"])
+	must(t, os.RemoveAll(n.Overlay.PacksDir()))
 	mustRefuse(p, fork, grant.CodeWorkspaceRefused, "the parent ada of the fork fork is damaged")
 	suspend(p)
 	mustSave(origin, "w")

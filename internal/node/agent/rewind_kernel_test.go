@@ -302,9 +302,9 @@ func TestARewindRestoresWhatItCannotChangeInPlaceWithoutRoomForASecondImage(t *t
 	untilFull(t, filepath.Join(p.VolumePath(), "w"), 0, writeBytes(mebibyte/2))
 	want, target := describeTree(p, "w"), mustSave(p, "w").Newest().Number
 	must(t, os.Remove(filepath.Join(p.VolumePath(), "w/0-0")))
-	// No save has a device, so no update knows of it.
+	write(p, "w/immutable", "")
 	uppers, _ := filepath.Glob(n.Overlay.Root + "/copies/*/disk/upper")
-	runProgram(t, "mknod", uppers[0]+"/device", "c", "1", "3")
+	runProgram(t, "chattr", "+i", uppers[0]+"/immutable")
 	mustRewind(p, target)
 	if mustHaveTree(p, "w", want); operations(n, "restore") != 2 {
 		t.Errorf("the node has made %v restores", operations(n, "restore"))

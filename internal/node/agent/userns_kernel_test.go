@@ -157,7 +157,7 @@ func wantOwnIDs(t *testing.T, snapshot layer.Tree) {
 	defer dir.Close()
 	header, err := layer.ReadHeader(t.Context(), snapshot)
 	must(t, err)
-	_, err = upperdir.Restore(t.Context(), snapshot, dir, upperdir.RestoreOptions{Owner: header.Owner})
+	_, err = upperdir.Restore(t.Context(), snapshot, upperdir.Stack{Upper: dir}, upperdir.RestoreOptions{Owner: header.Owner})
 	must(t, errors.Join(err, filepath.WalkDir(path, func(name string, d fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		err, acl := errors.Join(err, unix.Lstat(name, &st)), make([]byte, len(aclFor(7, 8)))

@@ -137,7 +137,7 @@ func TestATakeoverContinuesWithEveryIntactFileAndDeletesNothing(t *testing.T) {
 	mustMount(p, m)
 	files := saveFiles(p, "victim", "second", "third")
 	suspend(p)
-	n.Restart() // without the kept image
+	restartWithoutCaches(n)
 	_, restorePack := flipByte(n, files["victim"])
 	mustRefuse(p, m, grant.CodeWorkspaceRefused, `"victim"`)
 	awaitNoCopiesOf(p)
@@ -285,7 +285,7 @@ func TestAResumeOnTheSameNodeAndItsReleaseReadNoPack(t *testing.T) {
 	if read := readPacks(); len(read) > 0 {
 		t.Errorf("the node has read %v", read)
 	}
-	n.Restart()
+	restartWithoutCaches(n)
 	if mustMount(p, m); len(readPacks()) == 0 {
 		t.Error("the reads of a restore go unnoticed")
 	}

@@ -248,7 +248,7 @@ func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testin
 
 	// The image is deleted when another copy needs its space.
 	suspend(p)
-	must(t, n.ResizeDisk(3*grant.MinSize-mebibyte, 1000))
+	must(t, n.ResizeDisk(grant.MinSize+mebibyte/8, 1000))
 	if mustKeepOnly(p, scratch("other")); len(keptImages(n)) > 0 {
 		t.Errorf("the node keeps %v", keptImages(n))
 	}
@@ -256,7 +256,7 @@ func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testin
 
 func keptImages(n *agenttest.Node) []string {
 	found, _ := filepath.Glob(n.Overlay.Root + "/saved/*")
-	return found
+	return slices.DeleteFunc(found, func(dir string) bool { return dir == n.Overlay.PacksDir() })
 }
 
 func TestKeptImageIsDeletedFromTheDiskAfterAPurge(t *testing.T) {
@@ -286,6 +286,7 @@ func TestAReaderOfAnEvictedImageGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 	mustMount(p, m)
 	write(p, "w/file", "content")
+	write(p, "w/large", incompressible(5*mebibyte))
 	paths, err := filepath.Glob(n.Overlay.Root + "/copies/*/disk/upper/file")
 	must(t, err)
 	reader, err := os.Open(paths[0])

@@ -8,24 +8,19 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/proxy"
-	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // Bucket implements NodeStore with the store proxy, which limits the calls of each Pod.
 type Bucket struct {
 	// Socket is the path of the store proxy's socket.
 	Socket string
-	// NodeDisk is the result of Tables.
-	NodeDisk table.Space
+	NodeDisk
 }
-
-// Tables implements Store.
-func (b Bucket) Tables() table.Space { return b.NodeDisk }
 
 // Series implements Store.
 func (b Bucket) Series(pod plan.Ref, _ records.Kind, id string) records.Series {
 	namespace := proxy.Client{Socket: b.Socket, Dir: pod.Namespace, Caller: pod.UID, Timeout: callTimeout}
-	return records.Series{Storage: namespace, Dir: id, Tables: b.Tables()}
+	return b.series(namespace, pod, id)
 }
 
 // FreeBytes implements Store. A bucket reports no free space.

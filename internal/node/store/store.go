@@ -53,6 +53,25 @@ type NodeStore interface {
 	Store
 	// Whole returns all of the store. It must never be used for a Pod.
 	Whole() storage.Storage
+	// Cache returns the cache of all Series.
+	Cache() *PackCache
+}
+
+// NodeDisk is what a Store keeps on the node's disk.
+type NodeDisk struct {
+	Space table.Space
+	Packs *PackCache
+}
+
+// Tables implements Store.
+func (d NodeDisk) Tables() table.Space { return d.Space }
+
+// Cache implements NodeStore.
+func (d NodeDisk) Cache() *PackCache { return d.Packs }
+
+// series returns the records of a directory in a storage, which is that of the Pod's namespace.
+func (d NodeDisk) series(namespace storage.Storage, pod plan.Ref, id string) records.Series {
+	return records.Series{Storage: namespace, Dir: id, Tables: d.Space, Cache: d.Packs.Of(pod.Namespace)}
 }
 
 // BelongsTo reports whether a record is one of the object that a Pod's grant names. A policy allows a name, so an ID
@@ -67,12 +86,8 @@ type Volume struct {
 	Open func() (*beneath.Dir, error)
 	// Threads limits the threads that are blocked on storage.
 	Threads *deadline.Budget
-	// NodeDisk is the result of Tables.
-	NodeDisk table.Space
+	NodeDisk
 }
-
-// Tables implements Store.
-func (v Volume) Tables() table.Space { return v.NodeDisk }
 
 // Series implements Store.
 func (v Volume) Series(pod plan.Ref, kind records.Kind, id string) records.Series {
@@ -81,7 +96,7 @@ func (v Volume) Series(pod plan.Ref, kind records.Kind, id string) records.Serie
 		Do:           func(ctx context.Context, call func() error) error { return v.call(ctx, pod, call) },
 		RequireLinks: kind == records.KindWorkspace, // only a workspace has a lock
 	}
-	return records.Series{Storage: namespace, Dir: id, Tables: v.Tables()}
+	return v.series(namespace, pod, id)
 }
 
 // FreeBytes implements Store.

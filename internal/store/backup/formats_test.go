@@ -254,7 +254,7 @@ func (w *workspace) mountFork(t *testing.T, name, disk string, stack upperdir.St
 	defer opened.Close()
 	shellIn(t, disk, "mkdir "+name)
 	stack.Pinned = openDir(t, disk+"/"+name)
-	_, err = upperdir.Restore(t.Context(), *opened.Pinned, stack.Pinned, upperdir.RestoreOptions{SetID: true})
+	_, err = upperdir.Restore(t.Context(), *opened.Pinned, upperdir.Stack{Upper: stack.Pinned}, upperdir.RestoreOptions{SetID: true})
 	check(t, err)
 	mount, upper := mountOverlay(t, disk, stack.Pinned.Path()+":"+stack.Snapshot.Path()+":"+stack.Base.Path())
 	stack.Upper = openDir(t, upper)

@@ -158,7 +158,7 @@ func TestASnapshotOfAnyCheckpointHasNothingOfWhatWasDeletedBeforeOrAddedAfter(t 
 		check(t, err)
 		shellIn(t, disk, "mkdir "+parent.ID)
 		stack.Snapshot = openDir(t, disk+"/"+parent.ID)
-		_, err = upperdir.Restore(t.Context(), opened.Changes, stack.Snapshot, upperdir.RestoreOptions{})
+		_, err = upperdir.Restore(t.Context(), opened.Changes, upperdir.Stack{Upper: stack.Snapshot}, upperdir.RestoreOptions{})
 		check(t, err)
 		opened.Close()
 		lower = stack.Snapshot.Path() + ":" + base.Path()

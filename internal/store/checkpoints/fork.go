@@ -97,6 +97,11 @@ func (s baseSource) Get(ctx context.Context, d pack.Digest, buf []byte) ([]byte,
 	return chunk, s.bases.attribute(err)
 }
 
+// Prefetch implements pack.Prefetcher.
+func (s baseSource) Prefetch(ctx context.Context, list pack.ListFunc) error {
+	return pack.Prefetch(ctx, s.chunks, list)
+}
+
 // CopyStart gives a fork that was never opened a checkpoint of another fork as its first one, and returns its new head.
 // Both must have the same parent. The storage copies the packs that the checkpoint uses, so the caller reads no file
 // data. Their other chunks cannot be reached from the fork, whose prunes and drops treat them like any unused chunk.

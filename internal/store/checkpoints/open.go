@@ -3,10 +3,7 @@ package checkpoints
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"sync"
-	"sync/atomic"
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -28,8 +25,9 @@ type Ref struct {
 	Digest pack.Digest
 	// Head, unless it is nil, is used instead of reading the head of Series.
 	Head *records.Record
-	// Indexes keeps the indexes that [Open] reads of the checkpoints' packs. The zero value keeps nothing.
-	Indexes pack.IndexCache
+	// PrefersCache lets reads of the checkpoints use the cache of Series, as those of base layers always do. They then
+	// find no damage of what that has.
+	PrefersCache bool
 }
 
 // ownSeries returns the series that contains the checkpoint.
@@ -129,7 +127,7 @@ func openRecords(ctx context.Context, ref Ref) (*Opened, error) {
 	if err != nil {
 		return nil, err
 	}
-	changes := &source{series: ref.ownSeries(), indexes: ref.Indexes, packs: record.Packs, number: record.Number}
+	changes := &source{series: ref.ownSeries(), prefersCache: ref.PrefersCache, packs: record.Packs, number: record.Number}
 	changes.packsOf = func(r records.Record) []pack.Pack { return r.Packs }
 	o := &Opened{Record: record, Head: head, changes: changes, heads: []records.Record{head}, closers: []func(){changes.close}}
 	if ref.Recovered != "" {
@@ -233,96 +231,5 @@ func layerSource(series records.Series, l records.Layer) *source {
 		}
 		return l.Packs
 	}
-	return &source{series: series, packs: l.Packs, packsOf: packsOf}
-}
-
-// source implements pack.Source for a tree whose chunks can move to other packs.
-type source struct {
-	series  records.Series
-	indexes pack.IndexCache
-	// packsOf returns the tree's packs according to a newer record.
-	packsOf func(records.Record) []pack.Pack
-	// followed is the last head that a failed read has looked at, or nil.
-	followed atomic.Pointer[records.Record]
-
-	mu     sync.Mutex // guards the fields below
-	packs  []pack.Pack
-	number int64        // of a record that lists packs, or 0
-	reader *pack.Reader // of packs, or nil before the next read
-}
-
-func (s *source) Get(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
-	for range maxAttempts {
-		reader, err := s.open(ctx)
-		if err != nil {
-			return nil, err
-		}
-		chunk, readErr := reader.Get(ctx, d, buf)
-		if !errors.Is(readErr, pack.ErrDamaged) {
-			return chunk, readErr
-		}
-		hasMoved, err := s.follow(ctx, reader)
-		if err != nil {
-			return nil, err
-		}
-		if !hasMoved {
-			return nil, readErr
-		}
-	}
-	return nil, fmt.Errorf("reading a chunk that keeps moving: %w", records.ErrConflict)
-}
-
-func (s *source) open(ctx context.Context) (*pack.Reader, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.reader == nil {
-		reader, err := s.indexes.Open(ctx, s.series.Packs(), s.packs)
-		if err != nil {
-			return nil, fmt.Errorf("reading the packs' indexes: %w", err)
-		}
-		s.reader = reader
-	}
-	return s.reader, nil
-}
-
-// follow finds out whether a reader has failed because a record has dropped one of its packs.
-func (s *source) follow(ctx context.Context, failed *pack.Reader) (hasMoved bool, _ error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.reader != failed { // another call has followed already
-		return true, nil
-	}
-	number, err := s.series.Number(ctx)
-	if err != nil {
-		return false, err
-	}
-	if isUnchanged := number != 0 && number == s.number; isUnchanged {
-		return false, nil
-	}
-	head, err := liveHead(ctx, s.series)
-	if errors.Is(err, records.ErrDamaged) { // no writer can prune then
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	s.followed.Store(&head)
-	packs := s.packsOf(head)
-	s.number = head.Number
-	if !hasDropped(s.packs, packs) {
-		return false, nil
-	}
-	s.packs = packs
-	s.reader.Close()
-	s.reader = nil
-	return true, nil
-}
-
-func (s *source) close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.reader != nil {
-		s.reader.Close()
-		s.reader = nil
-	}
+	return &source{series: series, packs: l.Packs, packsOf: packsOf, prefersCache: true}
 }

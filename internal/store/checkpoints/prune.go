@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -179,7 +178,6 @@ func (p *pruning) keepOnly(ctx context.Context, kept choice, reader *pack.Reader
 		return err
 	}
 	steps := planRepack(next.packs, kept.chunks, p.goal.packBytes, p.limits(p.head).packSize())
-	reader.ExpectReads(slices.Concat(steps...))
 	for _, step := range steps {
 		if err := p.repack(ctx, step, kept.chunks, reader); err != nil {
 			return err
@@ -190,6 +188,17 @@ func (p *pruning) keepOnly(ctx context.Context, kept choice, reader *pack.Reader
 
 // repack replaces packs by one that contains only their used chunks.
 func (p *pruning) repack(ctx context.Context, old []pack.Pack, used *pack.Set, reader *pack.Reader) error {
+	err := reader.Prefetch(ctx, func(want func(pack.Digest)) error {
+		for _, source := range old {
+			for d := range used.Chunks(source.Name) {
+				want(d)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	options := pack.WriterOptions{NewName: p.head.NewPackName, PackSize: pack.MaxPackSize, MaxBytes: pack.NoLimit}
 	added, err := writePacks(ctx, p.Series.Packs(), options, func(to *pack.Writer) error {
 		for _, source := range old {

@@ -140,14 +140,17 @@ func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64
 func (w Writer) writeChanges(
 	ctx context.Context, head records.Record, capacity int64, write WriteFunc,
 ) (checkpoint records.Checkpoint, added []pack.Pack, _ error) {
-	existing, err := w.Indexes.Open(ctx, w.Series.Packs(), head.Packs)
+	// Only the head says which packs the store has. A cached index says what one of those contains.
+	dir := w.Series.Packs()
+	dir.PrefersCache = true
+	existing, err := pack.Open(ctx, dir, head.Packs)
 	if err != nil {
 		return records.Checkpoint{}, nil, fmt.Errorf("reading the packs' indexes: %w", err)
 	}
 	defer existing.Close()
 	options := pack.WriterOptions{
 		Existing: existing, NewName: head.NewPackName, PackSize: w.limits(head).packSize(),
-		MaxBytes: max(capacity-pack.TotalSize(head.Packs), 0), Indexes: w.Indexes,
+		MaxBytes: max(capacity-pack.TotalSize(head.Packs), 0),
 	}
 	added, err = writePacks(ctx, w.Series.Packs(), options, func(to *pack.Writer) (err error) {
 		checkpoint, err = write(to, Parent(head))

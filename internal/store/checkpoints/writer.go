@@ -36,8 +36,6 @@ type Writer struct {
 	// Size is that of the workspace in bytes. The series takes at most grant.StoreFactor times that, the budget of
 	// its history, and its base layers.
 	Size int64
-	// Indexes serves the saves. A prune or a check reads the indexes in the store, which may be damaged.
-	Indexes pack.IndexCache
 	// MergeSlots limits the process's large merges for promotions, unless it is nil. See layer.Merge.
 	MergeSlots *semaphore.Weighted
 

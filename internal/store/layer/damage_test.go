@@ -122,7 +122,7 @@ func TestARestoreAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *testing.T
 	partlyLostRoots := 0
 	for d := range chunks {
 		tree := without(content, d).Changes
-		_, err := upperdir.Restore(t.Context(), tree, openRoot(t, t.TempDir()), upperdir.RestoreOptions{})
+		_, err := upperdir.Restore(t.Context(), tree, upperdir.Stack{Upper: openRoot(t, t.TempDir())}, upperdir.RestoreOptions{})
 		wantDamaged(t, d.String(), map[string]error{"restore": err})
 		var predicted, reported []string
 		check(t, layer.DamagedPaths(t.Context(), content.Changes, func(bad pack.Digest) bool { return bad == d }, func(path string) { predicted = append(predicted, path) }))
@@ -132,8 +132,10 @@ func TestARestoreAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *testing.T
 		}
 
 		upper, work, path := t.TempDir(), t.TempDir(), t.TempDir()
-		options := upperdir.RestoreOptions{Owner: testOwner(), Lower: v.stack, OnDamage: func(path string) { reported = append(reported, path) }}
-		_, err = upperdir.Restore(t.Context(), tree, openRoot(t, upper), options)
+		options := upperdir.RestoreOptions{Owner: testOwner(), OnDamage: func(path string) { reported = append(reported, path) }}
+		stack := v.stack
+		stack.Upper = openRoot(t, upper)
+		_, err = upperdir.Restore(t.Context(), tree, stack, options)
 		check(t, err)
 		wantLines(t, reported, predicted...)
 		lower := v.lowerdir()

@@ -1,7 +1,6 @@
 package layer_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -15,7 +14,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
-	"github.com/datalayer/node-mounts/internal/store/table"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -232,52 +230,17 @@ func TestAfterARestoreWithLossesTheNextSaveStoresWhatIsLeft(t *testing.T) {
 		upper, err := os.MkdirTemp(v.disk.Path(), "")
 		check(t, err)
 		stack := upperdir.Stack{Upper: openRoot(t, upper), Base: v.stack.Base}
-		_, err = upperdir.Restore(t.Context(), saved, stack.Upper, upperdir.RestoreOptions{Owner: v.owner, Lower: stack, OnDamage: func(string) {}})
-		check(t, err)
 		o := upperdir.SaveOptions{Header: v.options().Header, Parent: saved.Root, IndexDir: t.TempDir()}
-		check(t, upperdir.WriteIndex(t.Context(), stack, o.IndexDir, saved))
+		_, err = upperdir.Restore(t.Context(), saved, stack, upperdir.RestoreOptions{Owner: v.owner, IndexDir: o.IndexDir, OnDamage: func(string) {}})
+		check(t, err)
 		result, err := upperdir.Save(t.Context(), chunks, stack, o)
 		check(t, err)
 		if result.Root.IsZero() {
 			t.Fatalf("after the loss of %s, the save has found no change", lost)
 		}
-		_, err = upperdir.Restore(t.Context(), layer.Tree{Chunks: chunks, Root: result.Root}, openRoot(t, t.TempDir()), upperdir.RestoreOptions{})
+		_, err = upperdir.Restore(t.Context(), layer.Tree{Chunks: chunks, Root: result.Root}, upperdir.Stack{Upper: openRoot(t, t.TempDir())}, upperdir.RestoreOptions{})
 		check(t, err)
 	}
-}
-
-func TestTheIndexOfARestoreNeedsNoFileData(t *testing.T) {
-	v := newOverlay(t)
-	create(t, v.path, "file")
-	v.save()
-	resumed := v.resume(v.disk)
-	withoutData := sourceFunc(func(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
-		if d == pack.Sum([]byte("file")) {
-			return nil, errors.New("the file's data was read")
-		}
-		return v.chunks.Get(ctx, d, buf)
-	})
-	dir := t.TempDir()
-	check(t, upperdir.WriteIndex(t.Context(), resumed.stack, dir, layer.Tree{Chunks: withoutData, Root: v.saved.Root}))
-	if changed, err := upperdir.Changes(t.Context(), resumed.stack, dir, v.saved.Root); changed != 0 || err != nil {
-		t.Errorf("%d bytes have changed, %v", changed, err)
-	}
-}
-
-func TestTheIndexOfARestoreNeedsOnlyTheCachedNodes(t *testing.T) {
-	v := newOverlay(t)
-	check(t, os.Mkdir(v.path+"/dir", 0o755))
-	create(t, v.path, "dir/file")
-	v.save()
-	nodes := upperdir.NewNodeCache(table.Space{Dir: t.TempDir()}, 1<<20)
-	defer nodes.Close()
-	stack := upperdir.Stack{Upper: openRoot(t, t.TempDir()), Base: v.stack.Base}
-	_, err := upperdir.Restore(t.Context(), nodes.Wrap(v.saved), stack.Upper, upperdir.RestoreOptions{Owner: v.owner})
-	check(t, err)
-	unreachable := sourceFunc(func(context.Context, pack.Digest, []byte) ([]byte, error) {
-		return nil, errors.New("the store was read")
-	})
-	check(t, upperdir.WriteIndex(t.Context(), stack, t.TempDir(), nodes.Wrap(layer.Tree{Chunks: unreachable, Root: v.saved.Root})))
 }
 
 func TestAFinalSaveNeedsNeitherSpaceOnTheNodeNorTheBase(t *testing.T) {

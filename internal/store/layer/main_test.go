@@ -101,9 +101,8 @@ func mountAbove(t testing.TB, owner grant.Owner, disk *beneath.Dir, lower upperd
 	v := &overlay{t: t, path: t.TempDir(), disk: disk, chunks: saved.Chunks.(*packtest.Memory), saved: saved, indexDir: t.TempDir(), owner: owner}
 	v.stack = upperdir.Stack{Upper: openRoot(t, state+"/upper"), Pinned: lower.Pinned, Snapshot: lower.Snapshot, Base: lower.Base}
 	if !saved.Root.IsZero() {
-		_, err := upperdir.Restore(t.Context(), saved, v.stack.Upper, upperdir.RestoreOptions{Owner: owner, SetID: true})
+		_, err := upperdir.Restore(t.Context(), saved, upperdir.Stack{Upper: v.stack.Upper}, upperdir.RestoreOptions{Owner: owner, SetID: true, IndexDir: v.indexDir})
 		check(t, err)
-		check(t, upperdir.WriteIndex(t.Context(), v.stack, v.indexDir, saved))
 	} else if lower.Pinned != nil || lower.Snapshot != nil {
 		check(t, v.stack.CopyRoot())
 	}
@@ -221,7 +220,7 @@ func (v *overlay) wantResumable() {
 func (v *overlay) copyOf(snapshot layer.Tree) *overlay {
 	v.t.Helper()
 	dir := v.t.TempDir()
-	_, err := upperdir.Restore(v.t.Context(), snapshot, openRoot(v.t, dir), upperdir.RestoreOptions{Owner: testOwner()})
+	_, err := upperdir.Restore(v.t.Context(), snapshot, upperdir.Stack{Upper: openRoot(v.t, dir)}, upperdir.RestoreOptions{Owner: testOwner()})
 	check(v.t, err)
 	copied := mountOverlayAs(v.t, testOwner(), v.disk, dir, v.stack.Base.Path(), layer.Tree{Chunks: v.chunks})
 	copied.origin = &snapshot
@@ -233,7 +232,7 @@ func (v *overlay) fork() *overlay {
 	v.t.Helper()
 	lower := v.stack
 	lower.Pinned = openRoot(v.t, v.t.TempDir())
-	_, err := upperdir.Restore(v.t.Context(), v.saved, lower.Pinned, upperdir.RestoreOptions{Owner: testOwner(), SetID: true})
+	_, err := upperdir.Restore(v.t.Context(), v.saved, upperdir.Stack{Upper: lower.Pinned}, upperdir.RestoreOptions{Owner: testOwner(), SetID: true})
 	check(v.t, err)
 	fork := mountAbove(v.t, testOwner(), v.disk, lower, layer.Tree{Chunks: v.chunks})
 	fork.pinned, fork.origin = new(v.saved), v.origin

@@ -32,7 +32,7 @@ func restoreBeside(t *testing.T, tree layer.Tree, onDamage func(string)) error {
 	root := t.TempDir()
 	create(t, root, "layer/", "outside/secret")
 	before := readTree(t, root)
-	used, restoreErr := upperdir.Restore(t.Context(), tree, openRoot(t, root+"/layer"), upperdir.RestoreOptions{Owner: testOwner(), OnDamage: onDamage, Reserve: func(bytes int64) error {
+	used, restoreErr := upperdir.Restore(t.Context(), tree, upperdir.Stack{Upper: openRoot(t, root+"/layer")}, upperdir.RestoreOptions{Owner: testOwner(), OnDamage: onDamage, Reserve: func(bytes int64) error {
 		if bytes > limit {
 			return unix.EDQUOT
 		}
@@ -242,7 +242,7 @@ func TestTheMemoryOfARestoreDoesNotGrowWithItsFiles(t *testing.T) {
 	v.save()
 	tree, growth := watchHeap(v.saved, 20)
 	var restored, total int64
-	_, err := upperdir.Restore(t.Context(), tree, openRoot(t, t.TempDir()), upperdir.RestoreOptions{Progress: func(r, t int64) { restored, total = r, t }})
+	_, err := upperdir.Restore(t.Context(), tree, upperdir.Stack{Upper: openRoot(t, t.TempDir())}, upperdir.RestoreOptions{Progress: func(r, t int64) { restored, total = r, t }})
 	if check(t, err); restored != 16<<20 || total != restored || growth() > 2<<20 {
 		t.Errorf("the restore of %d of %d bytes took %d bytes", restored, total, growth())
 	}
@@ -323,7 +323,7 @@ func TestCancellationAndErrorsOfTheReceiverEndTheWalks(t *testing.T) {
 		_, saveErr := upperdir.Save(ctx, sink, v.stack, v.options())
 		_, mergeErr := layer.Merge(ctx, sink, layer.Content{Changes: tree, Pinned: &tree, Snapshot: &tree}, nil, nil)
 		_, exportErr := view.Export(ctx, broken, content, false)
-		_, restoreErr := upperdir.Restore(ctx, tree, openRoot(t, t.TempDir()), upperdir.RestoreOptions{Reserve: func(int64) error { return io.ErrClosedPipe }})
+		_, restoreErr := upperdir.Restore(ctx, tree, upperdir.Stack{Upper: openRoot(t, t.TempDir())}, upperdir.RestoreOptions{Reserve: func(int64) error { return io.ErrClosedPipe }})
 		for i, err := range []error{saveErr, mergeErr, exportErr, restoreErr, view.ExportFile(ctx, broken, content, "file"), view.ExportedChanges(ctx, content, report)} {
 			if !errors.Is(err, want) {
 				t.Errorf("call %d returned %v, want %v", i, err, want)

@@ -106,7 +106,7 @@ func TestWhateverATenantCreatesTakesNoMoreInTheStoreOrOnANodeThanIsCharged(t *te
 			}
 
 			before = usedBytes(t, disk)
-			charged, err := upperdir.Restore(t.Context(), tree, openRoot(t, disk.Path()+"/restored"), upperdir.RestoreOptions{})
+			charged, err := upperdir.Restore(t.Context(), tree, upperdir.Stack{Upper: openRoot(t, disk.Path()+"/restored")}, upperdir.RestoreOptions{})
 			check(t, err)
 			if used := usedBytes(t, disk) - before; used > charged || charged != header.DiskBytes {
 				t.Errorf("the restore took %d bytes and returned %d, and the header has %d", used, charged, header.DiskBytes)

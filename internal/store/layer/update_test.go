@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -22,11 +24,14 @@ import (
 func (v *overlay) update(to layer.Tree) {
 	v.t.Helper()
 	check(v.t, unix.Unmount(v.path, 0))
-	err := upperdir.Update(v.t.Context(), v.saved, to, v.stack.Upper, upperdir.RestoreOptions{Owner: v.owner, SetID: true})
+	_, err := upperdir.Restore(v.t.Context(), to, v.stack, v.restoreOptions())
 	v.saved = layer.Tree{Chunks: v.chunks, Root: to.Root}
-	indexErr := upperdir.WriteIndex(v.t.Context(), v.stack, v.indexDir, v.saved)
 	v.mount()
-	check(v.t, errors.Join(err, indexErr))
+	check(v.t, err)
+}
+
+func (v *overlay) restoreOptions() upperdir.RestoreOptions {
+	return upperdir.RestoreOptions{Owner: v.owner, SetID: true, IndexDir: v.indexDir}
 }
 
 // wantUpdates saves the view after each step, and then updates it from each of those states to each other.
@@ -49,30 +54,37 @@ func wantUpdates(v *overlay, steps ...func() error) {
 	}
 }
 
-// removeDevices removes what no save stores, and saves the view.
-func removeDevices(v *overlay) {
-	v.t.Helper()
-	for path, s := range readTree(v.t, v.path) {
-		if s.mode&unix.S_IFMT == unix.S_IFCHR {
-			check(v.t, os.Remove(v.path+"/"+path))
-		}
-	}
-	v.save()
-}
-
-func TestAnUpdateFailsIfADeviceWouldStay(t *testing.T) {
+func TestAnUpdateRemovesWhatNoSaveHasStored(t *testing.T) {
 	for _, name := range []string{"new", "lower"} {
 		v := newOverlay(t, "lower")
 		check(t, os.Remove(v.path+"/lower"))
+		create(t, v.path, "edited")
 		v.save()
-		earlier := v.saved
+		earlier, want := v.saved, readTree(t, v.path)
 		check(t, unix.Mknod(v.path+"/"+name, unix.S_IFCHR, int(unix.Mkdev(1, 3))))
 		v.save()
-		err := upperdir.Update(t.Context(), v.saved, earlier, v.stack.Upper, upperdir.RestoreOptions{Owner: v.owner})
-		if !errors.Is(err, upperdir.ErrUnsavedEntries) {
-			t.Errorf("with the device %q, the update returned %v", name, err)
-		}
+		create(t, v.path, "dir/unsaved")
+		editInPlace(t, v.path+"/edited")
+		v.update(earlier)
+		wantTree(t, want, readTree(t, v.path), 0)
 	}
+}
+
+// interruptUpdate lets an update fail after that many reads.
+func (v *overlay) interruptUpdate(to layer.Tree, reads int64) {
+	v.t.Helper()
+	check(v.t, unix.Unmount(v.path, 0))
+	var count atomic.Int64
+	to.Chunks = sourceFunc(func(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
+		if count.Add(1) > reads {
+			return nil, io.ErrClosedPipe
+		}
+		return v.chunks.Get(ctx, d, buf)
+	})
+	if _, err := upperdir.Restore(v.t.Context(), to, v.stack, v.restoreOptions()); !errors.Is(err, io.ErrClosedPipe) {
+		check(v.t, err)
+	}
+	v.mount()
 }
 
 //soak:also workspaces
@@ -88,10 +100,15 @@ func TestAnUpdateGivesEachEarlierStateOfRandomChanges(t *testing.T) {
 			var states []tree
 			for range 12 {
 				v = changeAndSave(t, m, v)
-				removeDevices(v)
 				saves = append(saves, v.saved)
 				states = append(states, readTree(t, v.path))
 				earlier := m.IntN(len(saves))
+				if m.IntN(3) == 0 {
+					v.interruptUpdate(saves[m.IntN(len(saves))], m.Int64N(40))
+				}
+				if m.IntN(6) == 0 {
+					check(t, errors.Join(os.RemoveAll(v.indexDir), os.Mkdir(v.indexDir, 0o700)))
+				}
 				v.update(saves[earlier])
 				wantTree(t, states[earlier], readTree(t, v.path), 0)
 			}
@@ -158,12 +175,12 @@ func TestAnUpdateTranslatesTheOwnerOfEachTree(t *testing.T) {
 // countingSource counts the bytes of the chunks that are read.
 type countingSource struct {
 	pack.Source
-	bytes int
+	bytes atomic.Int64
 }
 
 func (s *countingSource) Get(ctx context.Context, digest pack.Digest, buf []byte) ([]byte, error) {
 	chunk, err := s.Source.Get(ctx, digest, buf)
-	s.bytes += len(chunk)
+	s.bytes.Add(int64(len(chunk)))
 	return chunk, err
 }
 
@@ -171,16 +188,17 @@ func TestTheCheckOfAnUpdateFindsDamageInWhatItNeeds(t *testing.T) {
 	v := newOverlay(t)
 	create(t, v.path, "kept", "deleted")
 	v.save()
-	earlier := v.saved
+	earlier := v.saved.Root
 	check(t, os.Remove(v.path+"/deleted"))
+	create(t, v.path, "dir/added")
 	v.save()
-	o := upperdir.RestoreOptions{Owner: v.owner}
-
-	v.chunks.Delete(pack.Sum([]byte("kept")))
-	check(t, upperdir.CheckUpdate(t.Context(), v.saved, earlier, o))
-	v.chunks.Delete(pack.Sum([]byte("deleted")))
-	if err := upperdir.CheckUpdate(t.Context(), v.saved, earlier, o); !errors.Is(err, layer.ErrDamaged) {
-		t.Errorf("the check returned %v", err)
+	for lost, isNeeded := range map[string]bool{"kept": false, "deleted": true, "dir/added": true} {
+		chunks := v.chunks.Clone()
+		chunks.Delete(pack.Sum([]byte(lost)))
+		err := upperdir.CheckRestore(t.Context(), v.saved.Root, layer.Tree{Chunks: chunks, Root: earlier}, v.stack, v.restoreOptions())
+		if errors.Is(err, layer.ErrDamaged) != isNeeded {
+			t.Errorf("without %q, the check returned %v", lost, err)
+		}
 	}
 }
 
@@ -198,8 +216,8 @@ func TestAnUpdateReadsOnlyTheFilesThatDiffer(t *testing.T) {
 
 	v.update(earlier)
 	wantTree(t, want, readTree(t, v.path), 0)
-	if source.bytes > large/100 {
-		t.Errorf("the update read %d bytes", source.bytes)
+	if source.bytes.Load() > large/100 {
+		t.Errorf("the update read %d bytes", source.bytes.Load())
 	}
 	if result := v.save(); !result.Root.IsZero() {
 		t.Errorf("the next save has found changes: %+v", result)

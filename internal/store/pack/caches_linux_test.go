@@ -30,7 +30,7 @@ func newScatteredPacks(t *testing.T, mebibytes int) (f *fixture, packs []pack.Pa
 func TestScatteredChunksAreReadWithFewCalls(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 40)
 	f.wantIntact(f.open(packs...), chunks...)
-	if calls := f.reads.Load(); calls > 100 || f.readBytes.Load() > pack.TotalSize(packs)*5/4 {
+	if calls := f.reads.Load(); calls > 12*int64(len(packs)) || f.readBytes.Load() > pack.TotalSize(packs)*5/4 {
 		t.Errorf("%d chunks took %d calls for %d bytes", len(chunks), calls, f.readBytes.Load())
 	}
 }
@@ -49,7 +49,7 @@ func TestManySmallPacksAreEachReadOnce(t *testing.T) {
 	}
 }
 
-func TestAFewChunksFetchNoSegment(t *testing.T) {
+func TestAFewChunksFetchNoWholePack(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 8)
 	f.wantIntact(f.open(packs...), chunks[:5]...)
 	if got := f.readBytes.Load(); got > 1<<20 {
@@ -57,7 +57,7 @@ func TestAFewChunksFetchNoSegment(t *testing.T) {
 	}
 }
 
-func TestSegmentsThatDoNotFitAreFetchedOnlyOnce(t *testing.T) {
+func TestPacksThatDoNotFitAreFetchedOnlyOnce(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 160)
 	r := f.open(packs...)
 	var readers sync.WaitGroup
@@ -70,7 +70,7 @@ func TestSegmentsThatDoNotFitAreFetchedOnlyOnce(t *testing.T) {
 	}
 }
 
-func TestASegmentThatCannotBeFetchedCostsOnlyTheChunksThatAreLost(t *testing.T) {
+func TestAPackThatCannotBeFetchedCostsOnlyTheChunksThatAreLost(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 8)
 	r := f.open(packs...)
 	check(t, f.memory.Delete(t.Context(), packs[1].Name))
@@ -81,41 +81,102 @@ func TestASegmentThatCannotBeFetchedCostsOnlyTheChunksThatAreLost(t *testing.T) 
 
 func TestAFailedFetchIsNoDamage(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 8)
-	r := f.open(packs...)
 	var calls atomic.Int64
 	f.hook = func(_ storagetest.Op, _ string, perform func() error) error {
-		if isOfTheFetch := calls.Add(1) == 10; isOfTheFetch {
+		if isOfTheFetch := calls.Add(1) == int64(len(packs))+2; isOfTheFetch {
 			return errors.New("the connection was reset")
 		}
 		return perform()
 	}
-	f.wantIntact(r, chunks...)
+	f.readAll(packs, chunks...)
 }
 
-func TestCachedIndexesAreNotReadAgain(t *testing.T) {
-	f := &fixture{TB: t}
-	cache := pack.IndexCache{Dir: filepath.Join(t.TempDir(), "packs")}
-	packs := slices.Concat(f.write(pack.WriterOptions{Indexes: cache}, text(1, 9)), f.write(pack.WriterOptions{}, text(2, 9)))
-	expectReads := func(want int64, packs ...pack.Pack) {
-		t.Helper()
-		f.reads.Store(0)
-		r, err := cache.Open(t.Context(), f.dir(), packs)
-		check(t, err)
-		if got := f.reads.Load(); got != want {
-			t.Errorf("%d indexes were read, want %d", got, want)
+// dirCache is a pack.DiskCache with a number of bytes left.
+type dirCache struct {
+	dir  string
+	room atomic.Int64
+}
+
+func newDirCache(t *testing.T, room int64) *dirCache {
+	c := &dirCache{dir: t.TempDir()}
+	c.room.Store(room)
+	return c
+}
+
+func (c *dirCache) OpenFile(name string, flag int) (*os.File, error) {
+	return os.OpenFile(filepath.Join(c.dir, name), flag, 0o600)
+}
+
+func (c *dirCache) Reserve(_ string, bytes int64) bool { return c.room.Add(-bytes) >= 0 }
+
+// readAll announces and reads chunks with a new Reader, and returns its calls and their bytes.
+func (f *fixture) readAll(packs []pack.Pack, chunks ...[]byte) (calls, bytes int64) {
+	f.Helper()
+	f.reads.Store(0)
+	f.readBytes.Store(0)
+	r, err := pack.Open(f.Context(), f.dir(), packs)
+	check(f, err)
+	defer r.Close()
+	check(f, r.Prefetch(f.Context(), func(want func(pack.Digest)) error {
+		for _, data := range chunks {
+			want(pack.Sum(data))
 		}
-		f.wantIntact(r, text(1, 9))
+		return nil
+	}))
+	f.wantIntact(r, chunks...)
+	return f.reads.Load(), f.readBytes.Load()
+}
+
+func TestAnnouncedChunksAreFetchedOnceWhateverRoomTheCacheHas(t *testing.T) {
+	f, packs, chunks := newScatteredPacks(t, 12)
+	stored := pack.TotalSize(packs)
+	for _, room := range []int64{0, stored / 2, 2 * stored} {
+		f.cache, f.prefersCache = newDirCache(t, room), true
+		if calls, bytes := f.readAll(packs, chunks...); calls > 60 || bytes > 2*stored {
+			t.Errorf("with room for %d bytes, %d took %d calls for %d", room, stored, calls, bytes)
+		}
 	}
-	expectReads(1, packs...)
-	expectReads(0, packs...)
+	if calls, _ := f.readAll(packs, chunks...); calls != 0 {
+		t.Errorf("the second reader made %d calls", calls)
+	}
+}
 
-	torn := make([]byte, pack.Overhead+32)
-	check(t, os.WriteFile(filepath.Join(cache.Dir, packs[0].Name), torn, 0o600))
-	expectReads(1, packs...)
+func TestWhatWasWrittenIsNotFetchedUnlessTheReaderChecksTheStorage(t *testing.T) {
+	f := &fixture{TB: t, cache: newDirCache(t, 1<<30), prefersCache: true}
+	data := noise(1, 100_000)
+	packs := f.write(pack.WriterOptions{}, data)
+	check(t, f.memory.Delete(t.Context(), packs[0].Name))
+	if calls, _ := f.readAll(packs, data); calls != 0 {
+		t.Errorf("the reader made %d calls", calls)
+	}
+	if f.prefersCache = false; f.countDamaged(f.open(packs...), data) != 1 {
+		t.Error("the cache has hidden the loss of a pack")
+	}
+}
 
-	expectReads(0, packs[0])
-	if files, _ := os.ReadDir(cache.Dir); len(files) != 1 {
-		t.Errorf("after a pack was dropped, the cache has %v", files)
+func TestADamagedCacheHealsItself(t *testing.T) {
+	f, packs, chunks := newScatteredPacks(t, 4)
+	cache := newDirCache(t, 1<<40)
+	f.cache, f.prefersCache = cache, true
+	f.readAll(packs, chunks...)
+	for seed := range uint64(12) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		p := packs[random.IntN(len(packs))]
+		file, err := cache.OpenFile(p.Name, os.O_RDWR)
+		check(t, err)
+		// Half of the damage is in the index, or in what follows it.
+		offset := []int64{random.Int64N(p.Size), p.Size - random.Int64N(p.Chunks*pack.Overhead)}[seed%2]
+		if seed%3 == 0 {
+			err = file.Truncate(offset)
+		} else {
+			_, err = file.WriteAt(noise(int(seed), 1+random.IntN(200_000)), offset)
+		}
+		check(t, errors.Join(err, file.Close()))
+		f.readAll(packs, chunks...)
+		f.readAll(packs, chunks...)
+		if calls, _ := f.readAll(packs, chunks...); calls != 0 {
+			t.Fatalf("seed %d: a later reader made %d calls", seed, calls)
+		}
 	}
 }
 
@@ -125,9 +186,11 @@ func TestAPacksNameLeadsNowhereOnTheNode(t *testing.T) {
 	f.memory.Set("../outside", f.memory.Files()[p.Name])
 	p.Name = "../outside"
 	parent := t.TempDir()
-	_, err := pack.IndexCache{Dir: filepath.Join(parent, "packs")}.Open(t.Context(), f.dir(), []pack.Pack{p})
-	check(t, err)
-	if files, _ := os.ReadDir(parent); len(files) != 0 {
+	cache := newDirCache(t, 1<<20)
+	cache.dir, f.cache = filepath.Join(parent, "packs"), cache
+	check(t, os.Mkdir(cache.dir, 0o700))
+	f.readAll([]pack.Pack{p}, text(1, 9))
+	if files, _ := os.ReadDir(parent); len(files) != 1 {
 		t.Errorf("the cache has created %v", files)
 	}
 }

@@ -35,7 +35,7 @@ func newEncoder() *zstd.Encoder {
 
 // newDecoder returns a decoder that stops at MaxChunk, whatever its input claims.
 func newDecoder() *zstd.Decoder {
-	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(workers()), zstd.WithDecoderMaxMemory(MaxChunk))
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(min(runtime.GOMAXPROCS(0), 16)), zstd.WithDecoderMaxMemory(MaxChunk))
 	if err != nil {
 		panic(err) // the options are constants
 	}

@@ -41,8 +41,13 @@ type Pack struct {
 type Dir struct {
 	Storage storage.Storage
 	Path    string
-	// Tables is where a Reader or a Writer keeps what it knows of each chunk, and a Reader the segments that it fetches.
+	// Tables is where a Reader or a Writer keeps what it knows of each chunk, and a Reader without a Cache what
+	// it fetches ahead.
 	Tables table.Space
+	// Cache, unless it is nil, gets all that is read or written.
+	Cache DiskCache
+	// PrefersCache lets a Reader use what the Cache had before. Its results then say nothing about damage in the storage.
+	PrefersCache bool
 }
 
 // file returns the name of a pack in the storage.

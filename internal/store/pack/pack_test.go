@@ -46,6 +46,8 @@ type fixture struct {
 	memory           storagetest.Memory
 	hook             storagetest.Hook
 	tables           table.Space
+	cache            pack.DiskCache
+	prefersCache     bool
 	names            int
 	reads, readBytes atomic.Int64
 }
@@ -68,7 +70,7 @@ func (f *fixture) dir() pack.Dir {
 		}
 		return perform()
 	})
-	return pack.Dir{Storage: countingStorage{intercepted, f}, Path: ".", Tables: f.tables}
+	return pack.Dir{Storage: countingStorage{intercepted, f}, Path: ".", Tables: f.tables, Cache: f.cache, PrefersCache: f.prefersCache}
 }
 
 func (f *fixture) writer(o pack.WriterOptions) *pack.Writer {

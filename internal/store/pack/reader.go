@@ -2,8 +2,10 @@ package pack
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"hash/maphash"
+	"io/fs"
 	"iter"
 	"slices"
 	"sync"
@@ -13,9 +15,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
-// Reader reads the chunks of a set of packs. It implements Source, holds no file of the storage open, and is safe for
-// concurrent use. It takes 48 bytes of Dir.Tables for each chunk (see MaxChunks), and 4 MiB of the heap for a cache. If it
-// reads much, it also takes up to 128 MiB of that disk, and 4 MiB more of the heap.
+// Reader reads the chunks of a set of packs. It implements Source and Prefetcher, holds no file of the storage open, and
+// is safe for concurrent use. It takes 48 bytes of Dir.Tables for each chunk (see MaxChunks), and 4 MiB of the heap for a
+// cache. If it reads much without a Dir.Cache, it also takes up to 128 MiB of that disk.
 type Reader struct {
 	dir    Dir
 	packs  []openPack
@@ -25,7 +27,8 @@ type Reader struct {
 	valid     int
 	seed      maphash.Seed
 	cache     cache
-	segments  *segments
+	local     *localPacks
+	ahead     *readAhead
 
 	mu sync.Mutex // guards the field damaged of all packs
 }
@@ -55,25 +58,23 @@ func (l location) entry() int { return int(l & (1<<entryBits - 1)) }
 // Open reads the indexes of the packs. A pack that is missing or truncated is no error: the Reader lacks its chunks.
 // Errors: ErrDamaged if there are more than MaxChunks, and those of the storage.
 func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
-	return open(ctx, dir, packs, IndexCache{})
-}
-
-func open(ctx context.Context, dir Dir, packs []Pack, indexes IndexCache) (*Reader, error) {
 	if len(packs) > maxPacks || countChunks(packs) > MaxChunks {
 		return nil, fmt.Errorf("%w: the record lists more than %d packs or %d chunks", ErrDamaged, maxPacks, MaxChunks)
 	}
-	r := &Reader{dir: dir, byName: map[string]int{}, seed: maphash.MakeSeed()}
+	r := &Reader{dir: dir, byName: map[string]int{}, seed: maphash.MakeSeed(), local: newLocalPacks(dir)}
+	r.cache.readRange = r.readWindow
 	for _, p := range packs {
 		if _, isRepeated := r.byName[p.Name]; !isRepeated {
 			r.byName[p.Name] = len(r.packs)
 			r.packs = append(r.packs, openPack{Pack: p})
 		}
 	}
-	if err := r.readIndexes(ctx, indexes); err != nil {
+	r.ahead = newReadAhead(ctx, r.packs, r.local)
+	if err := r.readIndexes(ctx); err != nil {
+		r.Close()
 		return nil, err
 	}
 	r.sortLocations()
-	r.readAheadIn(packs)
 	return r, nil
 }
 
@@ -94,7 +95,7 @@ func setOf(digests []Digest) map[Digest]bool {
 	return set
 }
 
-func (r *Reader) readIndexes(ctx context.Context, indexes IndexCache) error {
+func (r *Reader) readIndexes(ctx context.Context) error {
 	const parallelReads = 8
 	size := 0
 	for i := range r.packs {
@@ -111,27 +112,47 @@ func (r *Reader) readIndexes(ctx context.Context, indexes IndexCache) error {
 			continue
 		}
 		p.index.all = all
-		group.Go(func() error { return p.readIndex(ctx, r.dir, indexes) })
+		group.Go(func() error { return r.readIndex(ctx, p) })
 	}
 	return group.Wait()
 }
 
-func (p *openPack) readIndex(ctx context.Context, dir Dir, indexes IndexCache) error {
+func (r *Reader) readIndex(ctx context.Context, p *openPack) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return p.index.all.Fill(p.index.start, int(p.Chunks)*Overhead, func(buffer []byte) error {
-		if indexes.read(p.Name, buffer) {
+	size := p.Chunks * Overhead
+	var trees int64
+	if r.dir.Cache != nil {
+		trees = p.likelyTreeBytes()
+	}
+	var tail []byte
+	err := p.index.all.Fill(p.index.start, int(size), func(index []byte) (err error) {
+		if r.local.readIndex(p, index) {
 			p.index.count = int(p.Chunks)
 			return nil
 		}
-		data, err := dir.readRange(ctx, p.Name, p.indexOffset(), buffer)
-		p.index.count = len(data) / Overhead
-		if isComplete := len(data) == len(buffer); isComplete {
-			indexes.write(p.Name, data)
+		buffer := index
+		if trees > 0 {
+			buffer = make([]byte, trees+size)
 		}
+		tail, err = r.dir.readRange(ctx, p.Name, p.indexOffset()-trees, buffer)
+		p.index.count = copy(index, tail[min(trees, int64(len(tail))):]) / Overhead
 		return err
 	})
+	if isComplete := int64(len(tail)) == trees+size; isComplete {
+		if file := r.local.keep(p, p.indexOffset()-trees, tail); file != nil {
+			sealIndex(file, p.Pack, tail[trees:])
+		}
+	}
+	return err
+}
+
+// likelyTreeBytes guesses how much of a pack's end its tree chunks take. They are fetched with the index, which saves a
+// round trip for each pack. Those of Python packages or a node_modules take about 85 bytes for each chunk.
+func (p Pack) likelyTreeBytes() int64 {
+	const perChunk = 128
+	return min(max(p.Chunks*perChunk, minWindow), maxHeldBytes, p.indexOffset())
 }
 
 func (r *Reader) sortLocations() {
@@ -196,7 +217,9 @@ func (r *Reader) Has(d Digest) bool {
 // Get implements Source. It tries every copy of the chunk. If a pack has been deleted since Open, its chunks are
 // ErrDamaged, so the caller must find out whether a newer record has dropped it.
 func (r *Reader) Get(ctx context.Context, d Digest, buf []byte) ([]byte, error) {
-	c, err := r.find(ctx, d, buf)
+	scratch := takeBuffer(0)
+	defer sharedBuffers().Put(scratch)
+	c, err := r.find(ctx, d, buf, scratch)
 	return c.plain, err
 }
 
@@ -206,12 +229,16 @@ type chunk struct {
 	stored, plain []byte
 }
 
-func (r *Reader) find(ctx context.Context, d Digest, buf []byte) (chunk, error) {
+// find may return the plain bytes in buf, and the stored ones in *scratch.
+func (r *Reader) find(ctx context.Context, d Digest, buf []byte, scratch *[]byte) (chunk, error) {
 	var storageErr error
 	problem := "is in no pack"
 	for l, e := range r.copies(d) {
 		if ctx.Err() != nil {
 			return chunk{}, context.Cause(ctx)
+		}
+		if c, isIntact := r.findOnDisk(ctx, l, e, buf, scratch); isIntact {
+			return c, nil
 		}
 		p := &r.packs[l.pack()]
 		w, isNew, err := r.cache.read(ctx, p, e)
@@ -224,8 +251,8 @@ func (r *Reader) find(ctx context.Context, d Digest, buf []byte) (chunk, error) 
 			problem = "is not intact in the pack " + p.Name
 			continue
 		}
-		if isNew && isTreeChunk(plain) {
-			r.segments.discountRead(p.Name, w.start, w.size())
+		if isNew && !isTreeChunk(plain) { // a walk of the trees must not fetch the file data around them
+			r.ahead.noteMiss(l.pack())
 		}
 		return chunk{encoding: e.encoding, stored: w.chunk(e), plain: plain}, nil
 	}
@@ -235,21 +262,41 @@ func (r *Reader) find(ctx context.Context, d Digest, buf []byte) (chunk, error) 
 	return chunk{}, fmt.Errorf("%w: the chunk %s %s", ErrDamaged, d, problem)
 }
 
-// ExpectReads announces that the caller will read these packs in this order. The Reader then fetches their segments from
-// the first read on, and no others. All packs stay readable. No other call may run at the same time.
-func (r *Reader) ExpectReads(packs []Pack) {
-	r.segments.close()
-	r.readAheadIn(packs)
-	r.segments.areExpected = true
+// findOnDisk returns a chunk if the local disk has it, or gets it by a planned fetch.
+func (r *Reader) findOnDisk(ctx context.Context, l location, e entry, buf []byte, scratch *[]byte) (_ chunk, isIntact bool) {
+	p := &r.packs[l.pack()]
+	if s := r.ahead.spanOf(l.pack(), e); s != nil && !r.local.has(p, l.entry()) {
+		select {
+		case <-s.done:
+		case <-ctx.Done():
+		}
+	}
+	file := r.local.fileWith(p, l.entry())
+	if file == nil {
+		return chunk{}, false
+	}
+	c := chunk{encoding: e.encoding, stored: slices.Grow((*scratch)[:0], int(e.length))[:e.length]}
+	*scratch = c.stored
+	_, err := file.ReadAt(c.stored, e.offset)
+	if err == nil {
+		c.plain, isIntact = decode(e, c.stored, buf)
+	}
+	if !isIntact && !errors.Is(err, fs.ErrClosed) {
+		r.local.distrust(p)
+	}
+	return c, isIntact
 }
 
-func (r *Reader) readAheadIn(packs []Pack) {
-	r.segments = newSegments(r.dir, packs)
-	r.cache.readRange = r.segments.readRange
+// readWindow returns as much of data as the pack could fill.
+func (r *Reader) readWindow(ctx context.Context, name string, offset int64, data []byte) ([]byte, error) {
+	data, err := r.dir.readRange(ctx, name, offset, data)
+	r.local.keep(&r.packs[r.byName[name]], offset, data)
+	return data, err
 }
 
 // Close frees the caches. The tables stay until the Reader is unreachable, so a call that is still running is safe.
 func (r *Reader) Close() {
 	r.cache.clear()
-	r.segments.close()
+	r.ahead.cancel()
+	r.local.close()
 }

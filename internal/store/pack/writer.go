@@ -9,7 +9,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
@@ -45,8 +44,6 @@ type WriterOptions struct {
 	PackSize int64
 	// MaxBytes limits the bytes of all new packs, including their indexes. With 0, nothing can be stored.
 	MaxBytes int64
-	// Indexes gets the index of each new pack.
-	Indexes IndexCache
 }
 
 // Writer streams chunks into new packs. It implements Sink, and is safe for concurrent use. It takes a few MiB of
@@ -153,7 +150,9 @@ func (w *Writer) Copy(ctx context.Context, from *Reader, d Digest) error {
 	if w.err != nil || w.hasLocked(d) {
 		return w.err
 	}
-	c, err := from.find(ctx, d, w.scratch)
+	stored := takeBuffer(0)
+	defer sharedBuffers().Put(stored)
+	c, err := from.find(ctx, d, w.scratch, stored)
 	if err != nil {
 		return err
 	}
@@ -282,7 +281,6 @@ func (w *Writer) commitLocked(ctx context.Context) error {
 	if err := w.current.commit(ctx); err != nil {
 		return err
 	}
-	w.options.Indexes.write(w.current.Name, w.current.index)
 	w.finished = append(w.finished, w.current.Pack)
 	w.current = nil
 	return nil
@@ -323,67 +321,4 @@ func (w *Writer) Abort(ctx context.Context) {
 		}
 	}
 	w.finished = nil
-}
-
-// packFile is a pack that is being written. It outlives the call that creates it, so it has a context of its own, which
-// is canceled if a call's context ends during that call.
-type packFile struct {
-	Pack
-	index  []byte
-	placed int64 // the bytes of the chunks in the index
-	file   storage.Writer
-	cancel context.CancelCauseFunc
-}
-
-func createPack(ctx context.Context, dir Dir, name string) (*packFile, error) {
-	fileCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
-	p := &packFile{Pack: Pack{Name: name}, cancel: cancel}
-	err := p.call(ctx, func() (err error) {
-		p.file, err = dir.Storage.Create(fileCtx, dir.file(name))
-		return err
-	})
-	if err != nil {
-		cancel(err)
-		return nil, err
-	}
-	return p, nil
-}
-
-// place gives a chunk the next offset, and adds it to the index.
-func (p *packFile) place(e entry) {
-	e.offset = p.placed
-	p.placed = e.end()
-	p.index = appendEntry(p.index, e)
-}
-
-func (p *packFile) call(ctx context.Context, call func() error) error {
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	stop := context.AfterFunc(ctx, func() { p.cancel(context.Cause(ctx)) })
-	defer stop()
-	if err := call(); err != nil {
-		return fmt.Errorf("writing the pack %s: %w", p.Name, err)
-	}
-	return nil
-}
-
-func (p *packFile) write(ctx context.Context, data []byte) error {
-	return p.call(ctx, func() error {
-		_, err := p.file.Write(data)
-		return err
-	})
-}
-
-func (p *packFile) commit(ctx context.Context) error {
-	if err := p.write(ctx, p.index); err != nil {
-		return err
-	}
-	defer p.cancel(errEnded)
-	return p.call(ctx, p.file.Commit)
-}
-
-func (p *packFile) abort() {
-	p.file.Abort()
-	p.cancel(errEnded)
 }

@@ -17,7 +17,7 @@ var packName = regexp.MustCompile(`\A[1-9][0-9]{0,17}-[a-z0-9]{1,32}\.pack\z`)
 
 // Packs returns the directory of the series' packs.
 func (s Series) Packs() pack.Dir {
-	return pack.Dir{Storage: s.Storage, Path: path.Join(s.Dir, packsDir), Tables: s.Tables}
+	return pack.Dir{Storage: s.Storage, Path: path.Join(s.Dir, packsDir), Tables: s.Tables, Cache: s.Cache}
 }
 
 // NewPackName returns a name that no pack has had, for one that is written on top of r. The number in it keeps an

@@ -57,8 +57,9 @@ const MaxAttempts = 2 * MaxForks
 type Series struct {
 	Storage storage.Storage
 	Dir     string
-	// Tables is the pack.Dir.Tables of its packs.
+	// Tables and Cache are those of the pack.Dir of its packs.
 	Tables table.Space
+	Cache  pack.DiskCache
 	// Session may be nil, which is as safe, but takes more requests.
 	Session *Session
 }
@@ -256,7 +257,7 @@ func (s Series) Release(ctx context.Context, writer string) error {
 
 // Sibling returns the series of another directory in the same namespace, for a reader. s must be a directory's own.
 func (s Series) Sibling(id string) Series {
-	return Series{Storage: s.Storage, Dir: path.Join(path.Dir(s.Dir), id), Tables: s.Tables}
+	return Series{Storage: s.Storage, Dir: path.Join(path.Dir(s.Dir), id), Tables: s.Tables, Cache: s.Cache}
 }
 
 // Recovered returns the series of what the writer with this ID has saved since it was superseded. That writer commits

@@ -28,6 +28,14 @@ func (n *Node) InterceptStore(hook storagetest.Hook) {
 	n.serveStore(storagetest.Intercept(n.store(), hook))
 }
 
+// MeterStore makes the next agent read the store through the returned meter.
+func (n *Node) MeterStore() *storagetest.PackMeter {
+	n.T.Helper()
+	meter := &storagetest.PackMeter{Storage: n.store()}
+	n.serveStore(meter)
+	return meter
+}
+
 func (n *Node) store() storage.Storage {
 	return storage.Local(filepath.Join(n.SharedVolume, storedir.Root))
 }

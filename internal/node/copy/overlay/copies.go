@@ -16,7 +16,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -25,9 +24,12 @@ import (
 
 // The directories in Settings.Root.
 const (
-	copiesDir     = "copies"
-	reservedDir   = "reserved"
+	copiesDir   = "copies"
+	reservedDir = "reserved"
+	// keptImagesDir also contains packsDir. An agent deletes all in it that it does not know, so no cached data outlasts
+	// its purge under another release.
 	keptImagesDir = "saved"
+	packsDir      = "packs"
 )
 
 const defaultMaxPause = 10 * time.Second
@@ -43,6 +45,9 @@ type Settings struct {
 	// means defaultMaxPause.
 	MaxPause time.Duration
 }
+
+// PacksDir returns the directory for the node's cache of packs.
+func (s Settings) PacksDir() string { return filepath.Join(s.Root, keptImagesDir, packsDir) }
 
 // Config configures Copies.
 type Config struct {
@@ -91,7 +96,7 @@ func Open(cfg Config) (*Copies, error) {
 // would block its freeze.
 func (s *Copies) Start(restartSplices func(podUID string, dev mnt.Dev)) {
 	s.restartSplices = restartSplices
-	_ = beneath.RemoveAll(s.cfg.Root, keptImagesDir) // the next agent tries again
+	s.images.adopt()
 	s.cfg.Disk.AddCache(&s.images)
 }
 

@@ -162,34 +162,19 @@ func (l lowerLayers) close() {
 
 // openLower brings the layers of rec to the node, unless they are there.
 func (c *Copy) openLower(ctx context.Context, r Request, rec Record) (lowerLayers, error) {
-	lower := lowerLayers{Record: rec, ids: r.IDs}
+	if r.OpenLower == nil {
+		return lowerLayers{Record: rec, ids: r.IDs}, nil
+	}
+	opened, err := r.OpenLower(ctx, BaseRequest{Record: rec, Regranted: !c.isAuthorized(rec, r)})
+	if err != nil {
+		return lowerLayers{}, err
+	}
 	if rec.HasSnapshot() {
-		snapshot, err := r.OpenSnapshot(ctx, rec)
-		if err != nil {
-			return lowerLayers{}, err
-		}
-		lower.SnapshotDir = snapshot.Dir
-		lower.Base.Depth = snapshot.Depth
+		rec.Base.Depth = opened.Snapshot.Depth
 	}
-	if r.OpenBase != nil {
-		base, err := r.OpenBase(ctx, BaseRequest{Record: lower.Record, Regranted: !c.isAuthorized(rec, r)})
-		if err != nil {
-			return lowerLayers{}, err
-		}
-		lower.base = base
-		lower.BaseKey = base.ContentID
-		lower.BaseDir = base.Dir
-	}
-	// This comes last, like a restore, so that it uses the time that Hooks.BeforeMount would wait for a new base.
-	if rec.IsFork() {
-		dir, err := r.OpenPinned(ctx, lower.Record)
-		if err != nil {
-			lower.close()
-			return lowerLayers{}, err
-		}
-		lower.PinnedDir = dir
-	}
-	return lower, nil
+	rec.PinnedDir, rec.SnapshotDir = opened.PinnedDir, opened.Snapshot.Dir
+	rec.BaseKey, rec.BaseDir = opened.Base.ContentID, opened.Base.Dir
+	return lowerLayers{Record: rec, base: opened.Base, ids: r.IDs}, nil
 }
 
 // Remount makes an existing copy writable and mounted on the node, with its changes. It requires the copy's lock.

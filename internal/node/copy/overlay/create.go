@@ -96,6 +96,20 @@ func (c *Copy) admit(size int64) (*diskspace.Allocation, error) {
 	return space, err
 }
 
+// fillHoles allocates what a kept image lacks of its size.
+func (c *Copy) fillHoles() error {
+	info, err := os.Stat(c.join(imageFile))
+	if err != nil {
+		return err
+	}
+	space := c.newAllocation()
+	defer space.Release()
+	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: max(info.Size()-allocatedBytes(info), 0)}); err != nil {
+		return err
+	}
+	return space.Commit(func() error { return diskspace.Allocate(c.join(imageFile), info.Size()) })
+}
+
 func (c *Copy) newAllocation() *diskspace.Allocation {
 	return c.copies.cfg.Disk.NewAllocation(podOf(c.name))
 }

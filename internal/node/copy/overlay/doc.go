@@ -27,6 +27,7 @@
 //	copies/POD-UID.HASH   one copy; HASH is a digest of its target, user, base, snapshot and workspace
 //	reserved/POD-UID      what is left of the disk space that a Pod has reserved
 //	saved/COPY-ID         the image of a released workspace, until it is evicted or used again
+//	saved/packs/          the cache of the store's packs, which package store keeps
 //	pinned/               the unpacked checkpoints beneath forks; package unpacked keeps this cache and the next two
 //	snapshots/            the unpacked snapshots
 //	bases/                the Git bases that were unpacked from the store

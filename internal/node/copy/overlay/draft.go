@@ -3,10 +3,6 @@ package overlay
 import (
 	"context"
 	"fmt"
-	"os"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
@@ -14,27 +10,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 )
 
-// Draft is a new copy that has a record, its lower layers and an image, but is not mounted yet. The caller completes it
-// with one of Mount, Initialize and Restore, and holds the copy's lock until Close.
+// Draft is a copy that has a record and an image, while it gets its content. The caller holds the copy's lock until Close.
 type Draft struct {
-	copy       *Copy
-	lower      lowerLayers
-	hasContent bool
+	copy  *Copy
+	lower lowerLayers
+	// isEmpty is true while the image is as it was formatted.
+	isEmpty bool
+	version string
+	// isRewind is true if the lower layers have not been opened.
+	isRewind bool
 }
 
-// Content is what Draft.Restore, Copy.Replace and Copy.Update put into a copy.
-type Content interface {
-	// Write fills the upper directory of a stack, which is empty except in an update. An empty one is tried a second time
-	// if the content did not fit.
-	Write(ctx context.Context, to upperdir.Stack) error
-	// Index describes the complete upper directory of a stack in dir, which is Layers.IndexDir.
-	Index(ctx context.Context, of upperdir.Stack, dir string)
-}
+// Content makes the upper directory of a stack equal to what a copy is to contain. indexDir is
+// Layers.IndexDir. It is called a second time if the content did not fit.
+type Content func(ctx context.Context, to upperdir.Stack, indexDir string) error
 
 // Prepare creates a copy with the record rec, which comes from r.NewRecord. If the node has kept a suitable image of the
-// same workspace under this version, the copy gets that image. Prepare requires the copy's lock. After an error, the
-// caller removes the copy.
-func (c *Copy) Prepare(ctx context.Context, r Request, rec Record, version string) (*Draft, error) {
+// same workspace, the copy gets that image. Prepare requires the copy's lock. After an error, the caller removes the copy.
+func (c *Copy) Prepare(ctx context.Context, r Request, rec Record) (*Draft, error) {
 	if err := c.discardChanges(ctx); err != nil {
 		return nil, err
 	}
@@ -43,39 +36,73 @@ func (c *Copy) Prepare(ctx context.Context, r Request, rec Record, version strin
 	if err != nil {
 		return nil, err
 	}
-	draft := &Draft{copy: c, lower: lower}
-	draft.hasContent = !c.copies.images.isInUse(ctx, rec) && c.copies.images.take(c.directory, rec, version)
-	if draft.hasContent {
-		err = c.writeRecord(lower.Record)
+	d := &Draft{copy: c, lower: lower}
+	if !c.copies.images.isInUse(ctx, rec) {
+		d.version = c.copies.images.take(c.directory, rec)
+	}
+	if d.version != "" {
+		err = d.adoptImage(ctx)
 	} else {
-		err = draft.replaceImage(ctx)
+		err = d.replaceImage(ctx)
 	}
 	if err != nil {
-		draft.Close()
+		d.Close()
 		return nil, err
 	}
-	return draft, nil
+	return d, nil
 }
 
-// replaceImage gives the copy an empty image, and records its size.
-func (d *Draft) replaceImage(ctx context.Context) error {
-	if err := d.copy.allocate(ctx, d.lower.Size+d.lower.Extra); err != nil {
+// adoptImage gives a kept image its space back, and mounts it. It replaces one that is damaged.
+func (d *Draft) adoptImage(ctx context.Context) error {
+	c := d.copy
+	if err := c.fillHoles(); err != nil {
 		return err
 	}
-	return d.copy.writeRecord(d.lower.Record)
+	err := c.mountDisk(ctx)
+	if err == nil {
+		var upper *beneath.Dir
+		upper, err = c.openUpper()
+		upper.Close()
+	}
+	if err != nil {
+		c.copies.cfg.Log.Warn("replacing a kept image that cannot be used", "copy", c.name, "error", err)
+		return d.replaceImage(ctx)
+	}
+	return c.writeRecord(d.lower.Record)
+}
+
+// Redraft returns a draft that gives the existing copy of a workspace other content. The copy keeps its ID and its lower
+// layers. The caller has made it read-only, has saved it, and lets no other save run. Remount mounts the result.
+func (c *Copy) Redraft() *Draft {
+	return &Draft{copy: c, lower: lowerLayers{Record: c.Record()}, isRewind: true}
+}
+
+// replaceImage gives the copy an empty image, and records its size. That takes the space of the old one, so the node needs
+// no room for both.
+func (d *Draft) replaceImage(ctx context.Context) error {
+	c := d.copy
+	d.version = ""
+	if err := c.shutDownDisk(); err != nil {
+		return err
+	}
+	if err := c.unmountAll(ctx); err != nil {
+		return err
+	}
+	if err := beneath.RemoveAll(c.path, indexDir); ignoreMissing(err) != nil {
+		return fmt.Errorf("removing the index of the old image: %w", err)
+	}
+	if err := c.allocate(ctx, d.lower.Size+d.lower.Extra); err != nil {
+		return err
+	}
+	d.isEmpty = true
+	return c.writeRecord(d.lower.Record)
 }
 
 // Close closes the draft's descriptors. The copy stays.
 func (d *Draft) Close() { d.lower.close() }
 
-// HasContent reports whether the copy has got a kept image, and needs only Mount.
-func (d *Draft) HasContent() bool { return d.hasContent }
-
-// IndexDir returns the directory in which the copy's saves will find their indexes.
-func (d *Draft) IndexDir() string { return d.copy.makeIndexDir() }
-
-// Mount mounts a copy that has its content.
-func (d *Draft) Mount(ctx context.Context) error { return d.copy.mountAll(ctx, d.lower) }
+// Version returns the KeptImage.Version of the image that Prepare has given the copy, or "" if that is a new one.
+func (d *Draft) Version() string { return d.version }
 
 // Initialize mounts the copy without any changes, and syncs it.
 func (d *Draft) Initialize(ctx context.Context) error {
@@ -87,35 +114,61 @@ func (d *Draft) Initialize(ctx context.Context) error {
 		return err
 	}
 	defer upper.Close()
+	d.evictOtherImages()
 	return withFile(upper, syncFilesystem)
 }
 
-// Restore mounts the copy with content in its upper directory, and syncs it.
-func (d *Draft) Restore(ctx context.Context, content Content) error {
-	if err := d.populate(ctx, func() error { return d.writeAndMount(ctx, content) }); err != nil {
+// Update writes content into the image as it is, which must be mounted, and syncs it. After an error, only Replace may follow.
+func (d *Draft) Update(ctx context.Context, content Content) error {
+	// Overlayfs caches its layers, so they must not change beneath a mount that is used again.
+	if err := d.copy.unmount(ctx, mergedDir); err != nil {
 		return err
 	}
-	return d.copy.indexAndSync(ctx, content)
-}
-
-// indexAndSync completes the writing of content.
-func (c *Copy) indexAndSync(ctx context.Context, content Content) error {
-	upper, err := c.openUpper()
+	stack, err := d.openStack()
 	if err != nil {
 		return err
 	}
-	defer upper.Close()
-	content.Index(ctx, upperdir.Stack{Upper: upper, Oversize: c.Record().Extra}, c.makeIndexDir())
-	return withFile(upper, syncFilesystem)
+	defer closeStack(stack)
+	return whileSyncing(stack.Upper, func() error { return content(ctx, stack, d.copy.makeIndexDir()) })
 }
 
-// populate mounts the image and calls fill. If the image is too small for that, it tries once more with a larger one,
+// Replace writes content into an empty image, and syncs it.
+func (d *Draft) Replace(ctx context.Context, content Content) error {
+	return d.populate(ctx, func() error {
+		if err := d.copy.createDiskLayout(); err != nil {
+			return fmt.Errorf("preparing the copy's image for a restore: %w", err)
+		}
+		return d.Update(ctx, content)
+	})
+}
+
+// Mount mounts a new copy that has its content.
+func (d *Draft) Mount(ctx context.Context) error {
+	if err := d.copy.mountAll(ctx, d.lower); err != nil {
+		return err
+	}
+	d.evictOtherImages()
+	return nil
+}
+
+func (d *Draft) evictOtherImages() {
+	d.copy.copies.images.evict(func(image KeptImage) bool { return image.isOfWorkspace(d.lower.Record) })
+}
+
+// populate mounts an empty image and calls fill. If the image is too small for that, it tries once more with a larger one,
 // whose additional space it keeps from the tenant.
 func (d *Draft) populate(ctx context.Context, fill func() error) error {
 	c := d.copy
+	if !d.isEmpty {
+		d.lower.Extra = 0 // enlarge adds that again if the content needs it
+		if err := d.replaceImage(ctx); err != nil {
+			return err
+		}
+	}
 	if err := c.mountDisk(ctx); err != nil {
 		return err
 	}
+	defer func() { d.isEmpty = false }()
 	requestedBlocks := c.statfs(diskDir).Blocks
 	err := fill()
 	if IsFull(err) {
@@ -132,7 +185,6 @@ func (d *Draft) populate(ctx context.Context, fill func() error) error {
 	}
 	addedBytes := int64(c.statfs(diskDir).Blocks-requestedBlocks) * blockSize
 	c.keepFromTenant(upperdir.Slack(d.lower.Size) + addedBytes)
-	c.copies.images.evict(func(image KeptImage) bool { return image.isOfWorkspace(d.lower.Record) })
 	return nil
 }
 
@@ -143,42 +195,17 @@ func (d *Draft) enlarge(ctx context.Context) error {
 	const mebibyte = 1 << 20
 	size := d.lower.Size / mebibyte
 	d.lower.Extra = min(size/4+128, size) * mebibyte
-	if err := d.copy.unmountAll(ctx); err != nil {
-		return err
-	}
 	if err := d.replaceImage(ctx); err != nil {
 		return err
 	}
 	return d.copy.mountDisk(ctx)
 }
 
-// writeAndMount writes content into the upper directory of the mounted image, and mounts the overlay.
-func (d *Draft) writeAndMount(ctx context.Context, content Content) error {
-	c := d.copy
-	if err := c.createDiskLayout(); err != nil {
-		return fmt.Errorf("preparing the copy's image for a restore: %w", err)
-	}
-	stack, err := d.openStack()
-	if err != nil {
-		return err
-	}
-	defer closeStack(stack)
-	if err := whileSyncing(stack.Upper, func() error { return content.Write(ctx, stack) }); err != nil {
-		return err
-	}
-	if err := c.mountAll(ctx, d.lower); err != nil {
-		return err
-	}
-	if !c.isWritable() {
-		return unix.ENOSPC // overlayfs falls back to read-only if it cannot use its work directory
-	}
-	return nil
-}
-
-// openStack opens the layers of a draft whose image is mounted. An empty base is left out.
+// openStack opens the layers of a draft whose image is mounted. An empty base is left out, and a rewind needs no lower layer.
 func (d *Draft) openStack() (stack upperdir.Stack, err error) {
 	stack.Upper, err = d.copy.openUpper()
-	if err == nil {
+	stack.Oversize = d.lower.Extra
+	if err == nil && !d.isRewind {
 		err = d.lower.openStoredLayers(&stack)
 	}
 	if err == nil && d.lower.base.Detached != nil {
@@ -205,50 +232,8 @@ func (d directory) createDiskLayout() error {
 	if err := disk.Mkdir(upperDir, 0o755); err != nil {
 		return err
 	}
+	createSpares(disk)
 	return disk.Mkdir(workDir, 0o700)
-}
-
-// whileSyncing keeps writing back the filesystem of dir while write runs. The sync would take a third of a restore's time
-// if it came afterwards. An error of write takes precedence.
-func whileSyncing(dir *beneath.Dir, write func() error) (err error) {
-	written := make(chan struct{})
-	synced := make(chan error, 1)
-	go func() { synced <- withFile(dir, func(f *os.File) error { return syncUntil(f, written) }) }()
-	defer func() {
-		close(written)
-		syncErr := <-synced
-		if err == nil {
-			err = syncErr
-		}
-	}()
-	return write()
-}
-
-// syncUntil ends early if the filesystem is nearly full. Writeback preallocates up to 8 MiB for a file, and a write that
-// needs those blocks meanwhile fails with ENOSPC although they are free.
-func syncUntil(f *os.File, done <-chan struct{}) error {
-	const interval, minFreeBytes = 20 * time.Millisecond, 64 << 20
-	for {
-		select {
-		case <-done:
-			return nil
-		case <-time.After(interval):
-		}
-		var disk unix.Statfs_t
-		if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
-			return os.NewSyscallError("fstatfs", err)
-		}
-		if disk.Bavail*blockSize < minFreeBytes {
-			return nil
-		}
-		if err := syncFilesystem(f); err != nil {
-			return err
-		}
-	}
-}
-
-func syncFilesystem(f *os.File) error {
-	return os.NewSyscallError("syncfs", unix.Syncfs(int(f.Fd())))
 }
 
 // keepFromTenant allocates that many bytes of the copy's filesystem, or as many as are free. The file is not part of a

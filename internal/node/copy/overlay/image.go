@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
+	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -22,6 +24,8 @@ const (
 
 	// From the kernel's include/uapi/linux/ext4.h.
 	ext4ResizeFS = 0x40086610
+	// From include/uapi/linux/fs.h.
+	fiTrim = 0xc0185879
 )
 
 // retryWhileAttached repeats an attempt that returns loop.ErrAttached. A loop device is detached a moment after its unmount.
@@ -66,12 +70,57 @@ func shutDown(dir *beneath.Dir) error {
 // resizeFilesystem grows the mounted ext4 filesystem of dir. It needs CAP_SYS_RESOURCE.
 func resizeFilesystem(dir *beneath.Dir, size int64) error {
 	blocks := uint64(size / blockSize)
+	return ioctl(dir, ext4ResizeFS, &blocks)
+}
+
+// trim discards the free blocks of the filesystem of dir, for which the loop driver punches holes into the image.
+func trim(dir *beneath.Dir) error {
+	return ioctl(dir, fiTrim, &struct{ start, length, minLength uint64 }{length: math.MaxUint64})
+}
+
+func ioctl[T any](dir *beneath.Dir, request uintptr, argument *T) error {
 	return withFile(dir, func(f *os.File) error {
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), ext4ResizeFS, uintptr(unsafe.Pointer(&blocks))); errno != 0 {
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(argument))); errno != 0 {
 			return &fs.PathError{Op: "ioctl", Path: dir.Path(), Err: errno}
 		}
 		return nil
 	})
+}
+
+// freeUnwritten frees the blocks of an image that have been allocated but never written, which SEEK_HOLE counts as holes.
+// The inode tables alone are a sixteenth of it.
+func freeUnwritten(image string) error {
+	f, err := os.OpenFile(image, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for size, end := sizeOf(image), int64(0); end < size; {
+		start, err := f.Seek(end, unix.SEEK_HOLE)
+		if err != nil || start == size {
+			return err
+		}
+		end, err = f.Seek(start, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) { // only a hole follows
+			end, err = size, nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start); err != nil {
+			return os.NewSyscallError("fallocate", err)
+		}
+	}
+	return nil
+}
+
+// allocatedBytes returns what a file takes on its disk.
+func allocatedBytes(info fs.FileInfo) int64 {
+	const statBlock = 512
+	if st, ok := info.Sys().(*syscall.Stat_t); ok {
+		return st.Blocks * statBlock
+	}
+	return info.Size()
 }
 
 // withFile reopens a directory, because an O_PATH descriptor accepts neither an ioctl nor syncfs.

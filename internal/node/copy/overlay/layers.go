@@ -93,7 +93,7 @@ func (l *Layers) Close() {
 func (l *Layers) Stack() upperdir.Stack { return l.stack }
 
 // IndexDir returns a directory in which saves can keep what they know of the upper directory. It stays with the image,
-// and is emptied after a reboot. It does not exist if the node's disk was too full to create it.
+// and is emptied if a reboot ends its mount. It does not exist if the node's disk was too full to create it.
 func (l *Layers) IndexDir() string { return l.copy.makeIndexDir() }
 
 func (d directory) makeIndexDir() string {

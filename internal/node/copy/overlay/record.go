@@ -60,7 +60,7 @@ type Record struct {
 
 	// Only the copy of a workspace has the fields below.
 
-	// Parent is set for a fork, and PinnedDir is the result of Request.OpenPinned.
+	// Parent is set for a fork, and PinnedDir is Lower.PinnedDir.
 	Parent    grant.ObjectRef `json:"parent,omitzero"`
 	PinnedDir string          `json:"pinned_dir,omitempty"`
 	// SaveInterval lets the next agent continue the periodic saves before it has reached the API server.

@@ -31,19 +31,25 @@ type Request struct {
 	SaveInterval time.Duration
 	Holder       holder.Ref
 
-	// The functions below bring a lower layer to the node, and keep it there, through reboots, until Config.ReleaseLayers.
-
-	// OpenPinned returns the checkpoint that a fork has started from.
-	OpenPinned func(ctx context.Context, rec Record) (dir string, _ error)
-	// OpenSnapshot is called only if the key names a snapshot.
-	OpenSnapshot func(ctx context.Context, rec Record) (Snapshot, error)
-	// OpenBase is nil for an empty base.
-	OpenBase func(ctx context.Context, r BaseRequest) (Base, error)
+	// OpenLower may be nil for a copy of an empty base.
+	OpenLower OpenLowerFunc
 }
 
-// BaseRequest holds the arguments of Request.OpenBase.
+// OpenLowerFunc brings the lower layers of a copy to the node, and keeps them there, through reboots, until
+// Config.ReleaseLayers.
+type OpenLowerFunc func(ctx context.Context, r BaseRequest) (Lower, error)
+
+// Lower is the read-only layers of a copy, from top to bottom. Each is the zero value if the copy has none.
+type Lower struct {
+	// PinnedDir is the checkpoint that a fork has started from.
+	PinnedDir string
+	Snapshot  Snapshot
+	Base      Base
+}
+
+// BaseRequest holds the arguments of Request.OpenLower.
 type BaseRequest struct {
-	// Record describes the copy, including its snapshot. Its Name identifies the copy to Config.ReleaseLayers. BaseKey
+	// Record describes the copy. Its Name identifies the copy to Config.ReleaseLayers. BaseKey
 	// and BaseDir come from the last Base, or "" the first time. Owner should own the files, where that is possible.
 	Record
 	// Regranted is true if the copy's entry was revoked or names another Secret. It then needs the access of a first grant.

@@ -127,7 +127,7 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	options.Owner = rec.Owner
 	options.SetID = t.cfg.SetID
 	options.Reserve = overlay.ReserveInSteps(space, diskspace.Admission, header.DiskBytes)
-	bytes, err := upperdir.Restore(ctx, tree, to, options)
+	bytes, err := upperdir.Restore(ctx, tree, upperdir.Stack{Upper: to, Tables: from.Bases.Series.Tables}, options)
 	if err != nil {
 		return 0, err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// OpenPinned unpacks the checkpoint that a fork has started from into trees, for overlay.Request.OpenPinned.
+// OpenPinned unpacks the checkpoint that a fork has started from into trees.
 //
 // A new copy always looks for its pin in the parent's record, even if the node has the checkpoint: that is what
 // authorizes the Pod. An existing copy keeps its checkpoint, whatever becomes of the parent.

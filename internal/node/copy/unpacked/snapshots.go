@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// OpenSnapshot unpacks the snapshot of a copy into trees, for overlay.Request.OpenSnapshot.
+// OpenSnapshot unpacks the snapshot of a copy into trees.
 //
 // A new copy always looks for the snapshot in its own namespace in the store, even if the node has it: that is what
 // authorizes the Pod, and what makes a deletion effective. An existing copy keeps its snapshot.

@@ -33,13 +33,15 @@ func (d nodeDisk) Acquire(ctx context.Context, r overlay.Request) (Copy, error) 
 	return nodeCopy{c}, nil
 }
 
-func (c nodeCopy) Prepare(ctx context.Context, r overlay.Request, rec overlay.Record, version string) (Draft, error) {
-	draft, err := c.Copy.Prepare(ctx, r, rec, version)
+func (c nodeCopy) Prepare(ctx context.Context, r overlay.Request, rec overlay.Record) (Draft, error) {
+	draft, err := c.Copy.Prepare(ctx, r, rec)
 	if err != nil {
 		return nil, err
 	}
 	return draft, nil
 }
+
+func (c nodeCopy) Redraft() Draft { return c.Copy.Redraft() }
 
 func (c nodeCopy) OpenForSave(ctx context.Context) (stored.Layers, error) {
 	layers, err := c.Copy.OpenForSave(ctx)

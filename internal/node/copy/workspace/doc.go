@@ -11,7 +11,8 @@
 //   - "The lock" is the workspace's, in the store. "The copy's lock" is a mutex in this process (Copy.Lock), and a "turn"
 //     is a place in a queue of this process (package turn).
 //   - An "entry" is one mount in a Pod's grant annotation. The "base" is the commit, image or snapshot beneath a copy.
-//   - A "kept image" is the disk image of a released copy. The node caches it, so that the next Pod there needs no restore.
+//   - A "kept image" is the disk image of a released copy. The node caches it, so that the next Pod there needs
+//     only the files that have changed since.
 //   - An "index" lists the files of a checkpoint. It is kept with the copy, so that finding changes needs no store.
 //
 // # The life of a copy
@@ -19,7 +20,7 @@
 // Each [State] runs its steps in this order. state.go lists all transitions.
 //
 //	Opening      read the store; fetch the base; write the copy's record; commit the lock        open.go
-//	Restoring    restore the checkpoint, or reuse a kept image; create the marker "unsaved"      open.go
+//	Restoring    restore what the image lacks of the checkpoint; create the marker "unsaved"     restore.go
 //	Open         the Pod writes; commit a checkpoint at each interval, and on request            save.go
 //	             commit one at once when the Pod is about to end, or the agent stops             urgent.go
 //	             prune the store while no requested or final save waits                          prune.go
@@ -78,7 +79,7 @@
 // This package deletes the copy, in workspace.release, after the release is committed or the store has no record of the
 // workspace. (If an open fails before the copy has a record, abortOpen deletes the empty remains.) `node-mounts
 // discard`, the end of the Pod and the controllers never delete it. The copy's image may become a kept image first. A
-// kept image is deleted when the disk needs the space, a mount finds it outdated, the workspace is purged or its
-// history dropped, or the agent restarts. Changes that are not stored are deleted in one case: the store's newest
-// record is a tombstone. A deleted workspace that is retained still gets its final save.
+// kept image is deleted when the disk needs the space, or the workspace is purged or its history dropped. Changes
+// that are not stored are deleted in one case: the store's newest record is a tombstone. A deleted workspace that is
+// retained still gets its final save.
 package workspace

@@ -40,26 +40,25 @@ type Copy interface {
 
 	// These require the lock, and are listed in the order of a copy's life.
 
-	Prepare(ctx context.Context, r overlay.Request, rec overlay.Record, version string) (Draft, error)
+	Prepare(ctx context.Context, r overlay.Request, rec overlay.Record) (Draft, error)
 	MarkUnsaved() error
 	Bind(ctx context.Context, r overlay.Request) (overlay.Mount, error)
 	IsMounted() bool
 	Remount(ctx context.Context, r overlay.Request) error
 	OpenForSave(ctx context.Context) (stored.Layers, error)
 	MarkRewinding() error
-	Update(ctx context.Context, content overlay.Content) error
-	Replace(ctx context.Context, content overlay.Content) error
+	Redraft() Draft
 	ClearUnsaved() error
 	KeepImage(ctx context.Context, version string)
 	Remove(ctx context.Context) error
 }
 
-// Draft is a copy that has a record, and is not mounted yet.
+// Draft is a copy while it gets its content.
 type Draft interface {
-	HasContent() bool
-	IndexDir() string
-	Mount(ctx context.Context) error
+	Version() string
 	Initialize(ctx context.Context) error
-	Restore(ctx context.Context, content overlay.Content) error
+	Update(ctx context.Context, content overlay.Content) error
+	Replace(ctx context.Context, content overlay.Content) error
+	Mount(ctx context.Context) error
 	Close()
 }

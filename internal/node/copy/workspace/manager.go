@@ -80,7 +80,8 @@ func (m *Manager) Start(lifetime context.Context, host Host) {
 		// The first step is due at once: the Pod may have ended, which the agent does not learn without the API server.
 		w.startSaver(time.Time{})
 	}
-	m.savers.Go(func() { m.runImageChecks(lifetime) })
+	images, dirs := m.cfg.Disk.KeptImages(), m.unreadDirectories()
+	m.savers.Go(func() { m.runCacheChecks(lifetime, images, dirs) })
 }
 
 // Close waits for the savers, and leaves every copy mounted. The lifetime of Start must have been canceled.

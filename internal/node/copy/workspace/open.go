@@ -17,9 +17,8 @@ type Request struct {
 	// Takeover and MinRecord are those of grant.Mount.
 	Takeover  string
 	MinRecord int64
-	// BeforeOpen, unless it is nil, is called with the newest record before the lower layers of a new copy are opened,
-	// so that opening them need not read that record again.
-	BeforeOpen func(*stored.Head)
+	// OpenLowerAt, unless it is nil, returns what replaces OpenLower for a new copy, which need not read that head again.
+	OpenLowerAt func(*stored.Head) overlay.OpenLowerFunc
 }
 
 // errStartAgain means that an attempt to mount has released and removed the entry's earlier copy.
@@ -199,10 +198,11 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	rec.Loss = offer.Loss()
 	parent := offer.Record().Object.Parent
 	rec.Parent = grant.ObjectRef{Name: parent.Name, ID: parent.ID}
-	if r.BeforeOpen != nil {
-		r.BeforeOpen(&offer.Head)
+	if r.OpenLowerAt != nil {
+		r.OpenLower = r.OpenLowerAt(&offer.Head)
 	}
-	draft, err := w.copy.Prepare(ctx, r.Request, rec, checkpoint.Digest)
+	hadPacks := offer.IsCached()
+	draft, err := w.copy.Prepare(ctx, r.Request, rec)
 	if err != nil {
 		return nil, err
 	}
@@ -215,14 +215,8 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	w.move(locked)
 	w.noteRecord(head, checkpoint.Digest)
 
-	if draft.HasContent() {
-		err = draft.Mount(ctx)
-		m.count(&m.counts.Resumes, err)
-	} else {
-		err = w.restore(ctx, draft, offer)
-		m.count(&m.counts.Restores, err)
-	}
-	if err != nil {
+	m.countOpen(offer, draft.Version(), hadPacks)
+	if err := w.fill(ctx, draft, offer); err != nil {
 		return nil, err
 	}
 	if marked, err := offer.MarkResumed(ctx); err == nil { // otherwise the next writer reports the loss too
@@ -230,26 +224,6 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	}
 	w.audit(audit.OpenWorkspace, checkpoint.Digest, "")
 	return head, nil
-}
-
-// restore fills the copy's empty image with the offered checkpoint, and mounts it.
-func (w *workspace) restore(ctx context.Context, draft Draft, offer *stored.Offer) error {
-	endTurn, err := w.waitForPod(ctx)
-	if err != nil {
-		return err
-	}
-	defer endTurn()
-	if offer.Checkpoint().Digest == "" {
-		return draft.Initialize(ctx)
-	}
-	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })
-	progress := w.reportProgress(grant.Progress{Restoring: true})
-	content, err := offer.Content(ctx, draft.IndexDir(), progress)
-	if err != nil {
-		return err
-	}
-	defer content.Close()
-	return draft.Restore(ctx, content)
 }
 
 // abortOpen ends a failed Opening or Restoring, so that another Pod can try. No Pod has mounted the copy, so it has nothing

@@ -1,8 +1,11 @@
 package workspace_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -48,7 +51,7 @@ func TestIdleWriterListsItsDirectoryOnceAMinute(t *testing.T) {
 	}
 }
 
-func TestKeptImageIsDeletedWithinAnHourOnlyIfItsDataWasRemoved(t *testing.T) {
+func TestCachesAreDeletedWithinAnHourOnlyIfTheirDataWasRemoved(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*pod)
 		images int
@@ -66,12 +69,14 @@ func TestKeptImageIsDeletedWithinAnHourOnlyIfItsDataWasRemoved(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, &sync.Map{}, func(w *world) {
-				p := w.openWith("work")
+				p := w.openWith("work", "secret")
+				w.must(p.save())
+				w.must(p.node.disk.Delete(p.copyID, "secret"))
 				p.revoke()
 				w.advance(time.Hour)
 				c.change(p)
-				if w.advance(time.Hour); len(p.agent.disk.KeptImages()) != c.images {
-					w.Errorf("the kept images are %+v", p.agent.disk.KeptImages())
+				if w.advance(time.Hour); len(p.agent.disk.KeptImages()) != c.images || p.hasCached("secret") != (c.images > 0) {
+					w.Errorf("the kept images are %+v, and the cached packs those of %v", p.agent.disk.KeptImages(), p.agent.packs.Directories())
 				}
 			})
 		})
@@ -185,6 +190,28 @@ func TestGitBaseIsStoredAfterTheMountAndRetriedAfterAFailure(t *testing.T) {
 		}
 		if p.callsDuring(5 * time.Minute); attempts.Load() != 2 || p.status().Err != nil {
 			w.Errorf("after %d attempts, the status is %+v", attempts.Load(), p.status())
+		}
+	})
+}
+
+// hasCached reports whether a cached pack contains the text. Chunks as small as those of these tests are not compressed.
+func (n *node) hasCached(text string) bool {
+	files, _ := filepath.Glob(n.dir + "/packs/*/*")
+	return slices.ContainsFunc(files, func(name string) bool {
+		content, _ := os.ReadFile(name)
+		return bytes.Contains(content, []byte(text))
+	})
+}
+
+func TestANewAgentChecksItsCachesAtOnce(t *testing.T) {
+	inWorld(t, &sync.Map{}, func(w *world) {
+		p := w.openWith("secret")
+		p.revoke()
+		p.stop()
+		w.purge()
+		p.start(nil)
+		if w.advance(time.Second); len(p.agent.disk.KeptImages()) > 0 || p.hasCached("secret") {
+			w.Error("the node still has the purged workspace")
 		}
 	})
 }

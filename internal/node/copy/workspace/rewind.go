@@ -30,7 +30,7 @@ func (w *workspace) rewindIfDue(ctx context.Context) error {
 		return err
 	}
 	defer w.copy.Unlock()
-	defer w.closeChange()
+	defer w.closeTarget()
 	defer func() { w.target = stored.Target{} }()
 	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })
 	if w.currentState() == Unmounting {
@@ -87,7 +87,12 @@ func (w *workspace) saveAndVerify(ctx context.Context) error {
 	if head, err = w.prepareTarget(ctx, head); err != nil {
 		return err
 	}
-	if err := w.changeTo(head, w.target.Checkpoint()).Verify(ctx); err != nil {
+	layers, err := w.copy.OpenForSave(ctx)
+	if err != nil {
+		return err
+	}
+	defer layers.Close()
+	if err := w.openTarget(head, w.target.Checkpoint()).Verify(ctx, layers); err != nil {
 		return fmt.Errorf("checking the files to restore: %w", err)
 	}
 	return nil
@@ -98,7 +103,7 @@ func (w *workspace) prepareTarget(ctx context.Context, head *stored.Head) (_ *st
 	if isPrepared := w.target.Request == head.Requests().Rewind; isPrepared {
 		return head, nil
 	}
-	w.closeChange() // it does not know the packs that a promotion adds
+	w.closeTarget() // it does not know the packs that a promotion adds
 	endTurn, err := w.waitForPod(ctx)
 	if err != nil {
 		return nil, err
@@ -189,7 +194,7 @@ func (w *workspace) applyRewind(ctx context.Context, head *stored.Head) (*stored
 	return w.readHead(ctx)
 }
 
-// bringTo gives the copy the content of a checkpoint of head: in place if it can, and otherwise in a new image.
+// bringTo gives the copy the content of a checkpoint of head, and keeps w.content true however that ends.
 func (w *workspace) bringTo(ctx context.Context, head *stored.Head, to grant.Checkpoint) error {
 	contentIsKnown := w.content.Digest != ""
 	if contentIsKnown && w.content.Digest == to.Digest {
@@ -200,51 +205,29 @@ func (w *workspace) bringTo(ctx context.Context, head *stored.Head, to grant.Che
 		return err
 	}
 	defer endTurn()
-	m := w.manager
-	if contentIsKnown {
-		err := w.write(ctx, w.copy.Update, head, to)
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-		m.cfg.Log.Info("restoring a workspace that cannot be rewound in place", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)
-	}
-	err = w.write(ctx, w.copy.Replace, head, to)
-	m.count(&m.counts.Restores, err)
-	return err
-}
-
-// write calls Copy.Update or Copy.Replace, and keeps w.content true however that ends.
-func (w *workspace) write(ctx context.Context, apply func(context.Context, overlay.Content) error, head *stored.Head, to grant.Checkpoint) error {
-	change := w.changeTo(head, to)
+	draft := w.copy.Redraft()
+	defer draft.Close()
 	w.content = grant.Checkpoint{}
-	if err := apply(ctx, change); err != nil {
+	if err := w.restore(ctx, draft, w.openTarget(head, to), contentIsKnown); err != nil {
 		return err
 	}
 	w.content = to
 	return nil
 }
 
-// openChange is the change between the contents of two checkpoints. The zero value is no change.
-type openChange struct {
-	*stored.Change
-	from, to grant.Checkpoint
+// openTarget returns the content of a checkpoint of head. It reuses the previous result if it can, so that a rewind does
+// not download again what it has verified.
+func (w *workspace) openTarget(head *stored.Head, to grant.Checkpoint) *stored.Content {
+	if w.opened == nil || w.opened.Checkpoint() != to {
+		w.closeTarget()
+		w.opened = head.Content(to, w.reportProgress(grant.Progress{Restoring: true}))
+	}
+	return w.opened
 }
 
-// changeTo returns the change from the copy's content to a checkpoint of head. It reuses the previous result if it can,
-// so that writing a change does not download again what verifying it has read.
-func (w *workspace) changeTo(head *stored.Head, to grant.Checkpoint) *stored.Change {
-	isOpen := w.change.Change != nil && w.change.from == w.content && w.change.to == to
-	if !isOpen {
-		w.closeChange()
-		change := head.Change(w.content, to, w.reportProgress(grant.Progress{Restoring: true}))
-		w.change = openChange{Change: change, from: w.content, to: to}
+func (w *workspace) closeTarget() {
+	if w.opened != nil {
+		w.opened.Close()
 	}
-	return w.change.Change
-}
-
-func (w *workspace) closeChange() {
-	if w.change.Change != nil {
-		w.change.Close()
-	}
-	w.change = openChange{}
+	w.opened = nil
 }

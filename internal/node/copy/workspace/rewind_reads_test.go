@@ -30,8 +30,8 @@ func TestRewindReadsEachIndexAndListingOnce(t *testing.T) {
 		if !head.Rewind.HasSucceeded() {
 			w.Fatalf("the rewind is %+v", head.Rewind)
 		}
-		// The packs are so small that one read returns all chunks of one.
-		if meter.Reads.Load() != 2*int64(len(head.Packs)) || meter.Bytes.Load() != pack.TotalSize(head.Packs) {
+		// The packs are so small that one read returns all of one.
+		if meter.Reads.Load() != int64(len(head.Packs)) || meter.Bytes.Load() != pack.TotalSize(head.Packs) {
 			w.Errorf("the rewind made %d reads of %d bytes from the packs %v", meter.Reads.Load(), meter.Bytes.Load(), head.Packs)
 		}
 	})

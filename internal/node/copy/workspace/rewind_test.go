@@ -337,6 +337,7 @@ func damageAfterARestartDuringARewind(w *world) {
 	for _, stored := range w.head().Packs {
 		w.must(os.Truncate(w.packPath(stored), 0))
 	}
+	p.evictPacks()
 	p.start(nil)
 	w.wantCode(p.mount(), grant.CodeWorkspaceRefused, "set spec.acceptDamage to")
 	p.wantNoCopies()

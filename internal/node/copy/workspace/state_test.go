@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/store"
@@ -22,7 +23,8 @@ import (
 func stories() map[string]func(*world) {
 	return map[string]func(*world){
 		"the next Pod waits for the release, and continues":           nextPodContinues,
-		"a kept image spares the restore until it is outdated":        keptImageSparesTheRestore,
+		"cached packs heal the store":                                 cachedPacksHealTheStore,
+		"a kept image spares the restore, also if it is outdated":     keptImageSparesTheRestore,
 		"periodic saves store changes, and are silent without":        periodicSaves,
 		"a checkpoint that the store has lost is saved again at once": lostCheckpointIsSavedAgain,
 		"another base is refused before the lock":                     anotherBaseIsRefused,
@@ -135,8 +137,26 @@ func keptImageSparesTheRestore(w *world) {
 	}
 	p.revoke()
 	w.openWith("more").revoke()
+	p.stop()
+	p.start(nil)
 	p.mustMount()
 	p.wantFiles("work", "more")
+	if m := p.agent.Metrics(); m.Restores.Successes != 0 || m.Found != (nodeview.Found{OutdatedCopy: 1}) {
+		w.Errorf("the metrics of the next agent are %+v", m)
+	}
+}
+
+func cachedPacksHealTheStore(w *world) {
+	p := w.openWith("work")
+	p.revoke()
+	p.agent.disk.EvictImage(p.copyID)
+	w.must(os.Remove(w.packPath(w.head().Packs[0])))
+	p.mustMount()
+	p.revoke()
+	if found := p.agent.Metrics().Found; found != (nodeview.Found{Packs: 1}) {
+		w.Errorf("the opens have found %+v", found)
+	}
+	w.mustResume("work")
 }
 
 func periodicSaves(w *world) {

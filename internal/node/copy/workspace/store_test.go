@@ -121,6 +121,7 @@ func keptImageOfADamagedCheckpoint(w *world) {
 	p := w.openWith("work")
 	p.revoke()
 	w.must(os.Truncate(w.packPath(w.head().Packs[0]), 0))
+	p.evictPacks()
 	size := p.request.Size
 	p.request.Size *= 2
 	w.wantCode(p.mount(), grant.CodeWorkspaceRefused, "damaged")
@@ -131,6 +132,7 @@ func keptImageOfADamagedCheckpoint(w *world) {
 
 	// The image does not keep its user from continuing without the damaged files.
 	p.revoke()
+	p.evictPacks()
 	for _, stored := range w.head().Packs {
 		w.must(os.Truncate(w.packPath(stored), 0))
 	}

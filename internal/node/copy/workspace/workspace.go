@@ -79,9 +79,9 @@ type workspace struct {
 	imageVersion string
 	// content is the checkpoint that the copy equals while Rewinding, or the zero value if that is not known.
 	content grant.Checkpoint
-	// target and change are set only while rewindIfDue runs, whose turn keeps prunes away from their chunks.
+	// target and opened are set only while rewindIfDue runs, whose turn keeps prunes away from their chunks.
 	target stored.Target
-	change openChange
+	opened *stored.Content
 }
 
 func (m *Manager) newWorkspace(c Copy, rec overlay.Record) *workspace {

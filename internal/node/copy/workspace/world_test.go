@@ -21,10 +21,12 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/workspacetest"
+	"github.com/datalayer/node-mounts/internal/node/store"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
@@ -174,6 +176,7 @@ func (w *world) mustResume(files ...string) {
 
 // node is one node. Its disk outlives its agents.
 type node struct {
+	dir string
 	*world
 	disk  *workspacetest.Disk
 	agent *agent
@@ -183,6 +186,7 @@ type node struct {
 
 // agent is one process of the agent.
 type agent struct {
+	packs *store.PackCache
 	*workspace.Manager
 	world    *world
 	disk     workspace.Disk
@@ -218,11 +222,11 @@ func (a *agent) step(ctx context.Context, name string, run func() error) error {
 func (a *agent) Series(pod plan.Ref, _ records.Kind, id string) records.Series {
 	if a.world.front != nil {
 		asStep := func(_ storagetest.Op, _ string, call func() error) error { return a.step(a.lifetime, storeStep, call) }
-		return records.Series{Storage: storagetest.Intercept(a.world.front, asStep), Dir: id}
+		return records.Series{Storage: storagetest.Intercept(a.world.front, asStep), Dir: id, Cache: a.packs.Of(pod.Namespace)}
 	}
 	namespace := storage.Local(filepath.Join(a.world.dir, "volume", storedir.Root, pod.Namespace))
 	namespace.Do = func(ctx context.Context, call func() error) error { return a.step(ctx, storeStep, call) }
-	return records.Series{Storage: namespace, Dir: id}
+	return records.Series{Storage: namespace, Dir: id, Cache: a.packs.Of(pod.Namespace)}
 }
 
 // Whole implements store.NodeStore.
@@ -234,6 +238,9 @@ func (a *agent) Whole() storage.Storage {
 // Tables implements store.Store.
 func (a *agent) Tables() table.Space { return table.Space{} }
 
+// Cache implements store.NodeStore.
+func (a *agent) Cache() *store.PackCache { return a.packs }
+
 // FreeBytes implements store.Store.
 func (a *agent) FreeBytes(context.Context, plan.Ref, string) (int64, error) {
 	return math.MaxInt64, nil
@@ -242,7 +249,7 @@ func (a *agent) FreeBytes(context.Context, plan.Ref, string) (int64, error) {
 func (w *world) newNode() *node {
 	dir, err := os.MkdirTemp(w.dir, "node")
 	w.must(err)
-	n := &node{world: w, disk: workspacetest.NewDisk(dir)}
+	n := &node{world: w, dir: dir, disk: workspacetest.NewDisk(dir)}
 	n.start(nil)
 	w.Cleanup(n.stop)
 	return n
@@ -250,7 +257,8 @@ func (w *world) newNode() *node {
 
 // start starts an agent. held is a Pod that its journal shows to have the mount, or nil.
 func (n *node) start(held *pod) {
-	a := &agent{world: n.world}
+	a := &agent{world: n.world, packs: store.NewPackCache(n.dir+"/packs", &diskspace.Disk{Dir: n.dir})}
+	a.packs.Adopt()
 	a.lifetime, a.kill = context.WithCancel(context.Background())
 	a.disk = n.disk.NewAgent(func(name string, run func() error) error { return a.step(a.lifetime, name, run) })
 	a.Manager = workspace.NewManager(workspace.Config{Disk: a.disk, Store: stored.New(a, n.generation), SaveBase: n.saveBase, Log: n.log})
@@ -262,6 +270,11 @@ func (n *node) start(held *pod) {
 		Node: "node", Clock: n.clock, AuditLog: slog.New(slog.DiscardHandler), Enqueue: func(string) { a.enqueued.Add(1) },
 	})
 	synctest.Wait()
+}
+
+func (n *node) evictPacks() {
+	for n.agent.packs.EvictOldest() {
+	}
 }
 
 func (n *node) stop() {

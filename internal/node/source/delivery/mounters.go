@@ -115,11 +115,11 @@ func NewMounters(c Config) Mounters {
 }
 
 func (c Config) newStore(bind *Bind) store.NodeStore {
-	tables := table.Space{Dir: c.Overlay.Root, Log: c.Log}
+	disk := store.NodeDisk{Space: table.Space{Dir: c.Overlay.Root, Log: c.Log}, Packs: store.NewPackCache(c.Overlay.PacksDir(), c.Overlay.Disk)}
 	if c.StoreSocket != "" {
-		return store.Bucket{Socket: c.StoreSocket, NodeDisk: tables}
+		return store.Bucket{Socket: c.StoreSocket, NodeDisk: disk}
 	}
-	return store.Volume{Open: bind.openFirstVolume, Threads: c.Budget, NodeDisk: tables}
+	return store.Volume{Open: bind.openFirstVolume, Threads: c.Budget, NodeDisk: disk}
 }
 
 // For returns the mounter of a grant. An unknown kind, from a newer agent's journal or a damaged

@@ -91,6 +91,7 @@ func (d *Overlay) Load() ([]plan.Ref, error) {
 		return nil, fmt.Errorf("reading the copy-on-write mounts: %w", err)
 	}
 	d.copies = copies
+	d.Store.Cache().Adopt() // first, so that the disk evicts it first
 	for _, trees := range d.allTrees() {
 		trees.Adopt()
 	}
@@ -181,119 +182,6 @@ func (d *Overlay) usage() nodeview.CopyOnWrite {
 func (d *Overlay) source(kind grant.Kind) Mounter {
 	if info, _ := kind.Info(); info.Delivery != grant.DeliveryOverlay {
 		return d.Sources[info.Delivery]
-	}
-	return nil
-}
-
-// Mount implements Mounter.
-func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
-	if !d.isLoaded() {
-		return Mount{}, errNoCopies
-	}
-	if problem := overlay.Problem(); problem != "" {
-		return Mount{}, &Error{Code: grant.CodePodUnsupported, Reason: problem}
-	}
-	origin := &unpacked.Origin{Store: d.Store}
-	r := d.newCopyRequest(g, origin)
-	source := d.source(g.Identity().Kind)
-	baseGrant := Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential, ReadCredential: g.ReadCredential}
-	var base Mount // the zero value until the source has mounted it
-	var err error
-	switch {
-	case source == nil:
-	case g.Identity().MayHaveStoredBase():
-		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (overlay.Base, error) {
-			baseGrant.Copy = &request
-			return d.openGitBase(ctx, baseGrant, origin)
-		}
-	case source.Traits().Movable:
-		// Which copy the grant means depends on the content, so the base comes first.
-		base, err = source.Mount(ctx, baseGrant)
-		if err != nil {
-			return Mount{}, err
-		}
-		defer base.Close()
-		if err := pinBase(&r, base); err != nil {
-			endLease(base)
-			return Mount{}, err
-		}
-	default:
-		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (_ overlay.Base, err error) {
-			baseGrant.Copy = &request
-			base, err = source.Mount(ctx, baseGrant)
-			return overlay.Base{Detached: base.Detached, ContentID: base.ContentID, Hooks: base.CopyHooks}, err
-		}
-	}
-	mounted, err := d.mountCopy(ctx, g, r, func(read *stored.Head) { *origin = unpacked.Origin{Store: d.Store, Head: read.Record()} })
-	if err != nil {
-		endLease(base)
-		return Mount{}, withBackoff(overlay.ExplainDiskFull(unpacked.ExplainParent(err)))
-	}
-	return Mount{Detached: mounted.Detached, Copy: mounted.Copy, Warning: mounted.Warning, Note: base.Note, Holder: base.Holder, Done: base.Done}, nil
-}
-
-// newCopyRequest returns the request for a grant's copy, with an empty base.
-func (d *Overlay) newCopyRequest(g Grant, origin *unpacked.Origin) overlay.Request {
-	id := g.Identity()
-	base := g.CopyKey().Base
-	base.Depth = id.Depth
-	saveInterval, _ := g.WorkspaceSettings()
-	return overlay.Request{
-		Pod: g.Pod, Key: g.CopyKey(), Base: base, Branch: id.Branch, Secret: id.Secret, Size: id.Size, Flags: g.Flags(),
-		Owner: g.Owner(), OwnerIsExplicit: id.Owner != "", IDs: g.IDs, SaveInterval: saveInterval,
-		OpenPinned: func(ctx context.Context, rec overlay.Record) (string, error) {
-			return origin.OpenPinned(ctx, d.pinned, rec)
-		},
-		OpenSnapshot: func(ctx context.Context, rec overlay.Record) (overlay.Snapshot, error) {
-			return origin.OpenSnapshot(ctx, d.snapshots, rec)
-		},
-	}
-}
-
-func (d *Overlay) mountCopy(ctx context.Context, g Grant, r overlay.Request, beforeOpen func(*stored.Head)) (overlay.Mount, error) {
-	if r.Key.Workspace == "" {
-		return d.copies.Mount(ctx, r)
-	}
-	_, takeover := g.WorkspaceSettings()
-	return d.workspaces.Mount(ctx, workspace.Request{Request: r, Takeover: takeover, MinRecord: g.MinRecord(), BeforeOpen: beforeOpen})
-}
-
-// endLease reports to the source of a mount that it will not be attached.
-func endLease(m Mount) {
-	if m.Done != nil {
-		m.Done(false)
-	}
-}
-
-// withBackoff gives a refusal its own delays between attempts, where the default ones do not suit it.
-func withBackoff(err error) error {
-	refusal, ok := errors.AsType[*grant.Refusal](err)
-	switch {
-	case !ok:
-		return err
-	case errors.Is(err, store.ErrDamaged): // each attempt reads the damaged content again
-		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: time.Minute, MaxBackoff: 10 * time.Minute}
-	case refusal.Code == grant.CodeWorkspaceInUse: // no event announces the release
-		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: 50 * time.Millisecond, MaxBackoff: 2 * time.Second}
-	}
-	return err
-}
-
-// pinBase makes r name its base by the content ID, because changes must never be applied to the other content that the
-// grant may resolve to later.
-func pinBase(r *overlay.Request, base Mount) error {
-	if base.ContentID == "" {
-		return &Error{
-			Code:   grant.CodeInvalidSource,
-			Reason: "the node does not reveal which digest the tag resolves to, and a copy-on-write mount needs one: write the source as repository@sha256:…",
-		}
-	}
-	r.OpenBase = func(context.Context, overlay.BaseRequest) (overlay.Base, error) {
-		return overlay.Base{Detached: base.Detached, CloneLayers: base.CloneLayers, Hooks: base.CopyHooks}, nil
-	}
-	r.Base.Source = base.ContentID
-	if r.Key.Workspace != "" { // its final save reads the base after the Pod's mount is gone
-		r.Holder = base.Holder
 	}
 	return nil
 }

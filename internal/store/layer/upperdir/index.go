@@ -50,6 +50,29 @@ func openIndex(dir string, root pack.Digest, tables table.Space) *index {
 			_ = os.Remove(filepath.Join(dir, f.Name())) // the next save tries again
 		}
 	}
+	return readIndex(dir, root, tables)
+}
+
+// openNewestIndex returns the index that was written last, or nil. Any index is true of the inodes that have not changed
+// since, whether or not its tree was committed. It removes no file.
+func openNewestIndex(dir string, tables table.Space) *index {
+	var newest pack.Digest
+	var written time.Time
+	files, _ := os.ReadDir(dir) // without an index, no file stays
+	for _, f := range files {
+		root, _ := pack.ParseDigest(f.Name())
+		info, err := f.Info()
+		if err == nil && !root.IsZero() && info.ModTime().After(written) {
+			newest, written = root, info.ModTime()
+		}
+	}
+	return readIndex(dir, newest, tables)
+}
+
+func readIndex(dir string, root pack.Digest, tables table.Space) *index {
+	if root.IsZero() {
+		return nil
+	}
 	f, err := os.Open(filepath.Join(dir, root.String()))
 	if err != nil {
 		return nil
@@ -197,27 +220,19 @@ func (w *indexWriter) close() {
 // errNotRestored means that an upper directory differs from the tree that it was restored from.
 var errNotRestored = errors.New("the restore has left something out")
 
-// WriteIndex writes into dir the index of an upper directory that [Restore] has just created from a tree. Nothing may
-// write to it until it returns. It reads no file's data.
-//
-// If the restore has left something out because of damage, it writes no index. The next save then stores what there is.
-// Nor does it write one that is too large (see ErrNodeLimit).
-func WriteIndex(ctx context.Context, s Stack, dir string, restored layer.Tree) error {
+// writeIndex replaces the indexes by that of the tree that has just been restored. It reads no file's data. Without an
+// index, the next save reads every file, so it ignores errors. It writes none if the restore has left something out.
+func (r *restorer) writeIndex(ctx context.Context, restored layer.Tree) {
 	defer awaitTick(time.Now())
-	openIndex(dir, pack.Digest{}, s.Tables).close() // this removes the indexes of earlier content
-	w := newIndexWriter(dir, nodeLimitsOf(s).index, &reservation{})
+	openIndex(r.IndexDir, pack.Digest{}, r.stack.Tables).close() // this removes the indexes of earlier content
+	if r.hasLeftOut {
+		return
+	}
+	w := newIndexWriter(r.IndexDir, nodeLimitsOf(r.stack).index, &reservation{})
 	defer w.close()
-	err := indexRestored(ctx, newUpper(s), restored, w)
-	if errors.Is(err, errNotRestored) || errors.Is(err, layer.ErrDamaged) {
-		return nil
+	if err := indexRestored(ctx, newUpper(r.stack), restored, w); err == nil {
+		_ = w.commit(restored.Root)
 	}
-	if err != nil {
-		return err
-	}
-	if err := w.commit(restored.Root); !errors.Is(err, ErrNodeLimit) {
-		return err
-	}
-	return nil
 }
 
 // indexRestored takes each entry's attributes from the disk, where its owner may be another, and its stored form from

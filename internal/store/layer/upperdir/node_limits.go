@@ -25,13 +25,22 @@ type nodeLimits struct {
 
 // nodeLimitsOf returns no limits for a filesystem that has no size.
 func nodeLimitsOf(s Stack) nodeLimits {
-	var usage unix.Statfs_t
-	if err := unix.Fstatfs(s.Upper.Fd(), &usage); err != nil || usage.Blocks == 0 {
+	size := sizeOfFilesystem(s)
+	if size == math.MaxInt64 {
 		return nodeLimits{index: math.MaxInt64, save: math.MaxInt64}
 	}
-	size := int64(usage.Blocks)*usage.Bsize - s.Oversize
+	size -= s.Oversize
 	eighth := max(size-s.Oversize, 0) / 8
 	return nodeLimits{index: 2 * eighth, save: 5 * eighth}
+}
+
+// sizeOfFilesystem returns the bytes of the filesystem of s.Upper, or math.MaxInt64 if it has no size.
+func sizeOfFilesystem(s Stack) int64 {
+	var usage unix.Statfs_t
+	if err := unix.Fstatfs(s.Upper.Fd(), &usage); err != nil || usage.Blocks == 0 {
+		return math.MaxInt64
+	}
+	return int64(usage.Blocks) * usage.Bsize
 }
 
 // reserve reserves total bytes of the node's disk for the save. It returns ErrNodeLimit above the limit for one save.

@@ -50,18 +50,18 @@ func (r *restorer) hideLostNames(ctx context.Context, dir restoredDir, lost *for
 		}
 		return err
 	}
-	if err := eachName(r.Lower.Pinned, at.pinned, hide); err != nil {
+	if err := eachName(r.stack.Pinned, at.pinned, hide); err != nil {
 		return err
 	}
-	if err := eachName(r.Lower.Snapshot, at.Snapshot, hide); err != nil {
+	if err := eachName(r.stack.Snapshot, at.Snapshot, hide); err != nil {
 		return err
 	}
-	return eachName(r.Lower.Base, at.Base, hide)
+	return eachName(r.stack.Base, at.Base, hide)
 }
 
 // position returns that of the innermost unfinished directory.
 func (r *restorer) position(ctx context.Context) (at position, err error) {
-	lower := newLowerLayers(r.Lower)
+	lower := newLowerLayers(r.stack)
 	for _, dir := range r.dirs.Values {
 		if at, err = lower.enter(ctx, at, dir); err != nil {
 			return at, err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -131,12 +130,14 @@ func (h Head) AddNote(ctx context.Context, note string) (*Head, error) {
 // every time, because a save makes the room that it needs.
 func (h Head) Prune(ctx context.Context) (_ *Head, err error) {
 	h.record, err = h.lockHolder().Prune(ctx, h.record)
+	if err == nil && !h.isRecovered {
+		h.store.trimCache(h.writer, h.record)
+	}
 	return &h, err
 }
 
 // save commits a checkpoint to the series of h.record, whose lock the writer to holds.
 func (h Head) save(ctx context.Context, to checkpoints.Writer, from Layers, o SaveOptions) (records.Record, error) {
-	to.Indexes = packIndexesIn(from.IndexDir())
 	saved, err := to.Save(ctx, h.record, checkpoints.SaveOptions{Final: o.ReadOnly, Note: o.Note}, func(sink pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
 		return h.write(ctx, sink, parent, from, o)
 	})
@@ -195,21 +196,6 @@ func (h Head) ref(number int64) checkpoints.Ref {
 
 func (h Head) openCheckpoint(ctx context.Context, number int64) (*checkpoints.Opened, error) {
 	return checkpoints.OpenChanges(ctx, h.ref(number))
-}
-
-func (h Head) restoreOptions(progress func(read, total int64)) upperdir.RestoreOptions {
-	return upperdir.RestoreOptions{Owner: h.writer.Owner, SetID: true, Progress: progress}
-}
-
-// packIndexesIn returns the cache in a copy's Layers.IndexDir.
-func packIndexesIn(dir string) pack.IndexCache {
-	return pack.IndexCache{Dir: filepath.Join(dir, "packs")}
-}
-
-// writeIndex describes an upper directory that was just restored from a tree.
-// It ignores errors, because the next save reads whatever has no index.
-func (h Head) writeIndex(ctx context.Context, restored layer.Tree, of upperdir.Stack, dir string) {
-	_ = upperdir.WriteIndex(ctx, h.store.withMemoryLimits(of), dir, restored)
 }
 
 // Recovered reads the head of the changes that this writer has saved since it was superseded.

@@ -2,14 +2,9 @@ package stored
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/store/checkpoints"
-	"github.com/datalayer/node-mounts/internal/store/layer"
-	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -152,60 +147,4 @@ func (o *Offer) MarkResumed(ctx context.Context) (*Head, error) {
 	}
 	o.record = marked
 	return new(o.Head), nil
-}
-
-// Content opens the checkpoint. It requires the lock, which keeps other writers from deleting it.
-// indexDir is the copy's Layers.IndexDir, which keeps the packs' indexes for the next save. The caller closes the result.
-func (o *Offer) Content(ctx context.Context, indexDir string, progress func(read, total int64)) (*Content, error) {
-	ref := o.ref(o.checkpoint.Number)
-	ref.Indexes = packIndexesIn(indexDir)
-	opened, err := checkpoints.OpenChanges(ctx, ref)
-	if err != nil {
-		return nil, fmt.Errorf("opening the checkpoint of the workspace %s: %w", o.writer.Workspace.Name, err)
-	}
-	nodes := upperdir.NewNodeCache(o.store.dirs.Tables(), o.checkpoint.DiskBytes)
-	return &Content{offer: o, progress: progress, opened: opened, nodes: nodes}, nil
-}
-
-// Content is the checkpoint of an offer, opened for a restore.
-type Content struct {
-	offer    *Offer
-	progress func(read, total int64)
-	// Write and Index share opened and nodes, so that the tree is downloaded once.
-	opened *checkpoints.Opened
-	nodes  *upperdir.NodeCache
-	// lacksFiles is true once Write has left out a damaged file.
-	lacksFiles bool
-}
-
-// Write implements overlay.Content. If it meets damage that the user has not accepted, it records that in the store, and
-// fails with a *grant.Refusal.
-func (c *Content) Write(ctx context.Context, to upperdir.Stack) error {
-	options := c.offer.restoreOptions(c.progress)
-	if c.offer.skipsDamage {
-		options.Lower = to
-		options.OnDamage = func(string) { c.lacksFiles = true }
-	}
-	_, err := upperdir.Restore(ctx, c.nodes.Wrap(c.opened.Changes), to.Upper, options)
-	if errors.Is(err, layer.ErrDamaged) {
-		c.opened.Close() // the check opens the packs itself, and needs that memory
-		return c.offer.recordDamage(ctx, err)
-	}
-	if err != nil {
-		return fmt.Errorf("restoring the workspace %s: %w", c.offer.writer.Workspace.Name, err)
-	}
-	return nil
-}
-
-// Index implements overlay.Content.
-func (c *Content) Index(ctx context.Context, of upperdir.Stack, dir string) {
-	if !c.lacksFiles {
-		c.offer.writeIndex(ctx, c.nodes.Wrap(c.opened.Changes), of, dir)
-	}
-}
-
-// Close frees the memory and the temporary files of the restore.
-func (c *Content) Close() {
-	c.nodes.Close()
-	c.opened.Close()
 }

@@ -4,14 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
-	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
-	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -101,6 +98,9 @@ func (s *Store) DropHistory(ctx context.Context, w Writer, request int64) (*Head
 	if errors.Is(err, checkpoints.ErrRewindPending) {
 		return s.Head(ctx, w)
 	}
+	if err == nil {
+		s.trimCache(w, newest)
+	}
 	return &Head{store: s, writer: w, record: newest}, asConflict(err)
 }
 
@@ -136,104 +136,4 @@ func asConflict(err error) error {
 		return records.ErrConflict
 	}
 	return err
-}
-
-// Change returns what turns an upper directory with one tree in the record's packs into another. With the zero value
-// for from, it fills an empty one. It requires the lock.
-func (h Head) Change(from, to grant.Checkpoint, progress func(read, total int64)) *Change {
-	options := h.restoreOptions(progress)
-	options.Lower = h.store.withMemoryLimits(upperdir.Stack{})
-	return &Change{Head: h, from: from, to: to, options: options}
-}
-
-// Change is the content of a rewind. Its errors wrap layer.ErrDamaged if the store is damaged.
-type Change struct {
-	Head
-	// from is the zero value for an empty directory.
-	from, to grant.Checkpoint
-	options  upperdir.RestoreOptions
-
-	// newest reads the record's packs, and nodes caches the listings of both trees. They are nil until the first read.
-	newest           *checkpoints.Opened
-	nodes            *upperdir.NodeCache
-	fromTree, toTree layer.Tree
-}
-
-// Verify reads all that Write would read from the store. from must be a checkpoint of the record.
-func (c *Change) Verify(ctx context.Context) error {
-	err := c.open(ctx)
-	if err == nil {
-		err = upperdir.CheckUpdate(ctx, c.fromTree, c.toTree, c.options)
-	}
-	if !errors.Is(err, layer.ErrDamaged) {
-		return err
-	}
-	// The full check records the damage, and names the files. It can also find the target intact.
-	if isPromotion := c.to.Number == 0; isPromotion {
-		_, _ = checkpoints.CheckAndRecord(ctx, c.store.series(c.writer)) // or the next check does
-		return fmt.Errorf("%w: repeat the promotion, which stores again what the workspace or the fork still has", err)
-	}
-	if verifyErr := checkpoints.Verify(ctx, c.ref(c.to.Number)); verifyErr != nil {
-		return verifyErr
-	}
-	if verifyErr := checkpoints.Verify(ctx, c.ref(c.from.Number)); verifyErr != nil {
-		err = verifyErr
-	}
-	return fmt.Errorf("the present state could not be restored from the store, so repeat the rewind, which saves it again: %w", err)
-}
-
-// Write implements overlay.Content.
-func (c *Change) Write(ctx context.Context, into upperdir.Stack) error {
-	if err := c.open(ctx); err != nil {
-		return err
-	}
-	if !c.fromTree.Root.IsZero() {
-		return upperdir.Update(ctx, c.fromTree, c.toTree, into.Upper, c.options)
-	}
-	_, err := upperdir.Restore(ctx, c.toTree, into.Upper, c.options)
-	return err
-}
-
-// open prepares both trees once. It finds them by their digests, because the target of a promotion is no checkpoint yet.
-func (c *Change) open(ctx context.Context) error {
-	if c.nodes != nil {
-		return nil
-	}
-	from, fromErr := pack.ParseDigest(c.from.Digest)
-	to, toErr := pack.ParseDigest(c.to.Digest)
-	if err := errors.Join(fromErr, toErr); err != nil {
-		return err
-	}
-	newest, err := checkpoints.OpenChanges(ctx, c.ref(0))
-	if err != nil {
-		return err
-	}
-	target := layer.Tree{Chunks: newest.Changes.Chunks, Root: to}
-	header, err := layer.ReadHeader(ctx, target)
-	if err != nil {
-		newest.Close()
-		return err
-	}
-	c.newest = newest
-	c.nodes = upperdir.NewNodeCache(c.store.dirs.Tables(), max(header.DiskBytes, newest.Checkpoint.DiskBytes))
-	c.fromTree = c.nodes.Wrap(layer.Tree{Chunks: target.Chunks, Root: from})
-	c.toTree = c.nodes.Wrap(target)
-	return nil
-}
-
-// Index is called after a successful Write.
-func (c *Change) Index(ctx context.Context, of upperdir.Stack, dir string) {
-	// A new image starts without the packs' indexes, which the next save needs.
-	if reader, err := packIndexesIn(dir).Open(ctx, c.store.series(c.writer).Packs(), c.record.Packs); err == nil {
-		reader.Close()
-	}
-	c.writeIndex(ctx, c.toTree, of, dir)
-}
-
-// Close frees the indexes and listings that the other methods have read and shared.
-func (c *Change) Close() {
-	if c.nodes != nil {
-		c.nodes.Close()
-		c.newest.Close()
-	}
 }

@@ -95,6 +95,7 @@ func (s *Store) readHead(ctx context.Context, w Writer) (records.Record, error) 
 	if err != nil {
 		return records.Record{}, err
 	}
+	s.trimCache(w, newest)
 	return newest, s.checkIdentity(newest, w)
 }
 

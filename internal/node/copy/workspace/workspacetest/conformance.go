@@ -49,7 +49,7 @@ func RunConformance(t *testing.T, newNode func(*testing.T) Node) {
 		"the record and the markers outlive the agent":                   (*conformance).factsOutliveTheAgent,
 		"a read-only copy accepts no write until it is remounted":        (*conformance).readOnlyUntilRemounted,
 		"after a reboot a copy can be saved, and remounted":              (*conformance).survivesAReboot,
-		"a kept image returns only for its version, and only once":       (*conformance).keptImageReturns,
+		"a kept image outlasts the agent, and returns only once":         (*conformance).keptImageReturns,
 		"a rewind changes the content, and keeps the copy":               (*conformance).rewindKeepsTheCopy,
 		"the lock excludes a second user, who can cancel":                (*conformance).lockExcludes,
 		"a removed copy has no record, no markers, and no later content": (*conformance).removalLeavesNothing,
@@ -57,7 +57,7 @@ func RunConformance(t *testing.T, newNode func(*testing.T) Node) {
 		t.Run(name, func(t *testing.T) {
 			c := &conformance{T: t, node: newNode(t), request: Request("pod", "ada@w1")}
 			c.disk = c.node.StartAgent()
-			if c.open("") {
+			if c.open() != "" {
 				t.Fatal("a new copy has content")
 			}
 			test(c)
@@ -85,14 +85,12 @@ func (c *conformance) must(err error) {
 // oneFile is the content of a restore: an empty file with this name.
 type oneFile string
 
-func (name oneFile) Write(_ context.Context, to upperdir.Stack) error {
+func (name oneFile) Write(_ context.Context, to upperdir.Stack, _ string) error {
 	return os.WriteFile(fmt.Sprintf("/proc/self/fd/%d/%s", to.Upper.Fd(), name), nil, 0o600)
 }
 
-func (oneFile) Index(context.Context, upperdir.Stack, string) {}
-
-// open creates and mounts a new copy, and reports whether it got a kept image.
-func (c *conformance) open(version string) bool {
+// open creates and mounts a new copy, and returns the version of the kept image that it got, or "".
+func (c *conformance) open() string {
 	c.Helper()
 	var err error
 	c.copy, err = c.disk.Acquire(c.Context(), c.request)
@@ -101,27 +99,26 @@ func (c *conformance) open(version string) bool {
 		c.Fatal("the copy exists already")
 	}
 	rec := c.request.NewRecord()
-	draft, err := c.copy.Prepare(c.Context(), c.request, rec, version)
+	draft, err := c.copy.Prepare(c.Context(), c.request, rec)
 	c.must(err)
 	defer draft.Close()
 	if c.copy.Record() != rec || c.copy.IsMounted() {
 		c.Fatalf("the draft is mounted, or has the record %+v", c.copy.Record())
 	}
-	if draft.HasContent() {
-		c.must(draft.Mount(c.Context()))
-	} else {
-		c.must(draft.Restore(c.Context(), oneFile("restored")))
+	if draft.Version() == "" {
+		c.must(draft.Replace(c.Context(), oneFile("restored").Write))
 	}
-	return draft.HasContent()
+	c.must(draft.Mount(c.Context()))
+	return draft.Version()
 }
 
 // abandonDraft prepares a new copy and removes it, as after a restore that has failed.
-func (c *conformance) abandonDraft(version string) {
+func (c *conformance) abandonDraft() {
 	c.Helper()
 	var err error
 	c.copy, err = c.disk.Acquire(c.Context(), c.request)
 	c.must(err)
-	draft, err := c.copy.Prepare(c.Context(), c.request, c.request.NewRecord(), version)
+	draft, err := c.copy.Prepare(c.Context(), c.request, c.request.NewRecord())
 	c.must(err)
 	draft.Close()
 	c.remove()
@@ -257,27 +254,28 @@ func (c *conformance) keptImageReturns() {
 	}
 	c.must(c.write("new"))
 	release("1")
-	if !c.open("1") || len(c.disk.KeptImages()) > 0 {
+	if c.open() != "1" || len(c.disk.KeptImages()) > 0 {
 		c.Fatal("the image has not moved to the new copy")
 	}
 	c.wantFiles("new", "restored")
 	release("2")
-	if c.open("3") || len(c.disk.KeptImages()) > 0 {
-		c.Fatal("an outdated image was used, or is still kept")
+	c.disk = c.node.StartAgent()
+	if c.open() != "2" || len(c.disk.KeptImages()) > 0 {
+		c.Fatal("the image has not outlasted the agent")
 	}
-	c.wantFiles("restored")
+	c.wantFiles("new", "restored")
 	release("3")
 	c.request.Size *= 2
-	c.abandonDraft("3")
+	c.abandonDraft()
 	if len(c.disk.KeptImages()) != 1 {
 		c.Fatal("an image of another size is gone before a restore has replaced it")
 	}
-	if c.open("3") || len(c.disk.KeptImages()) > 0 {
+	if c.open() != "" || len(c.disk.KeptImages()) > 0 {
 		c.Fatal("an image of another size was used, or is still kept")
 	}
 	release("4")
 	c.disk.EvictImage(c.disk.KeptImages()[0].ID)
-	if c.open("4") {
+	if c.open() != "" {
 		c.Fatal("an evicted image was used")
 	}
 }
@@ -289,7 +287,7 @@ func (c *conformance) rewindKeepsTheCopy() {
 		for range 2 {
 			c.must(c.copy.MarkRewinding())
 		}
-		c.must(write(c.Context(), name))
+		c.must(write(c.Context(), name.Write))
 		c.restart()
 		c.wantMarkers("rewinding")
 		c.must(c.copy.MarkUnsaved())
@@ -297,9 +295,9 @@ func (c *conformance) rewindKeepsTheCopy() {
 		c.must(c.copy.Remount(c.Context(), c.request))
 		c.must(c.write("new"))
 	}
-	rewind(c.copy.Update, "updated")
+	rewind(c.copy.Redraft().Update, "updated")
 	c.wantFiles("new", "restored", "updated")
-	rewind(c.copy.Replace, "replaced")
+	rewind(c.copy.Redraft().Replace, "replaced")
 	c.wantFiles("new", "replaced")
 	c.must(c.copy.MarkRewinding())
 	c.must(c.copy.ClearUnsaved())
@@ -332,7 +330,7 @@ func (c *conformance) removalLeavesNothing() {
 	if found := c.disk.Workspaces(); len(found) > 0 {
 		c.Errorf("the next agent finds %+v", found)
 	}
-	c.open("")
+	c.open()
 	c.wantMarkers()
 	c.wantFiles("restored")
 }

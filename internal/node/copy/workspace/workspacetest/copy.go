@@ -80,43 +80,7 @@ func (c *fakeCopy) MarkRewinding() error {
 	})
 }
 
-func (c *fakeCopy) Update(ctx context.Context, content overlay.Content) error {
-	err := c.changeLocked("unmount for an update", func(d *directory) error {
-		d.mounted = false
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	return c.writeUpper(ctx, content)
-}
-
-func (c *fakeCopy) Replace(ctx context.Context, content overlay.Content) error {
-	err := c.changeLocked("replace the image", func(d *directory) error {
-		d.mounted = false
-		if err := os.RemoveAll(d.image()); err != nil {
-			return err
-		}
-		return os.MkdirAll(d.upper(), 0o700)
-	})
-	if err != nil {
-		return err
-	}
-	return c.writeUpper(ctx, content)
-}
-
-func (c *fakeCopy) writeUpper(ctx context.Context, content overlay.Content) error {
-	upper, err := beneath.OpenRoot(c.dir.upper())
-	if err != nil {
-		return err
-	}
-	defer upper.Close()
-	if err := content.Write(ctx, upperdir.Stack{Upper: upper}); err != nil {
-		return err
-	}
-	content.Index(ctx, upperdir.Stack{Upper: upper}, c.makeIndexDir())
-	return c.changeLocked("sync the content", func(*directory) error { return nil })
-}
+func (c *fakeCopy) Redraft() workspace.Draft { return &draft{copy: c} }
 
 func (c *fakeCopy) ClearUnsaved() error {
 	return c.changeLocked("remove unsaved", func(d *directory) error {
@@ -156,7 +120,7 @@ func (c *fakeCopy) Bind(context.Context, overlay.Request) (mount overlay.Mount, 
 	return mount, err
 }
 
-func (c *fakeCopy) Prepare(ctx context.Context, _ overlay.Request, rec overlay.Record, version string) (workspace.Draft, error) {
+func (c *fakeCopy) Prepare(ctx context.Context, _ overlay.Request, rec overlay.Record) (workspace.Draft, error) {
 	if err := c.Remove(ctx); err != nil {
 		return nil, err
 	}
@@ -165,7 +129,8 @@ func (c *fakeCopy) Prepare(ctx context.Context, _ overlay.Request, rec overlay.R
 		if err := os.MkdirAll(d.path, 0o700); err != nil {
 			return err
 		}
-		prepared.hasContent, err = c.disk.takeImageLocked(d, rec, version)
+		prepared.version, err = c.disk.takeImageLocked(d, rec)
+		prepared.isEmpty = prepared.version == ""
 		if err != nil {
 			return err
 		}
@@ -220,20 +185,22 @@ func (c *fakeCopy) makeIndexDir() string {
 
 // draft implements workspace.Draft.
 type draft struct {
-	copy       *fakeCopy
-	hasContent bool
+	copy    *fakeCopy
+	version string
+	isEmpty bool
 }
 
-func (d *draft) HasContent() bool { return d.hasContent }
+func (d *draft) Version() string { return d.version }
 
-func (d *draft) IndexDir() string { return d.copy.makeIndexDir() }
+func (d *draft) Initialize(ctx context.Context) error {
+	if err := d.makeEmpty(); err != nil {
+		return err
+	}
+	return d.Mount(ctx)
+}
 
-func (d *draft) Mount(context.Context) error { return d.copy.mount() }
-
-func (d *draft) Initialize(context.Context) error { return d.mountNew() }
-
-// mountNew mounts a copy that has got no kept image, and evicts the one that did not fit.
-func (d *draft) mountNew() error {
+// Mount also evicts a kept image that did not fit.
+func (d *draft) Mount(context.Context) error {
 	if err := d.copy.mount(); err != nil {
 		return err
 	}
@@ -244,20 +211,47 @@ func (d *draft) mountNew() error {
 	return nil
 }
 
-func (d *draft) Restore(ctx context.Context, content overlay.Content) error {
+func (d *draft) makeEmpty() error {
+	if d.isEmpty {
+		return nil
+	}
+	return d.copy.changeLocked("replace the image", func(dir *directory) error {
+		dir.mounted = false
+		if err := os.RemoveAll(dir.image()); err != nil {
+			return err
+		}
+		return os.MkdirAll(dir.upper(), 0o700)
+	})
+}
+
+func (d *draft) Replace(ctx context.Context, content overlay.Content) error {
+	if err := d.makeEmpty(); err != nil {
+		return err
+	}
+	return d.write(ctx, content)
+}
+
+func (d *draft) Update(ctx context.Context, content overlay.Content) error {
+	err := d.copy.changeLocked("unmount for an update", func(dir *directory) error {
+		dir.mounted = false
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return d.write(ctx, content)
+}
+
+func (d *draft) write(ctx context.Context, content overlay.Content) error {
 	upper, err := beneath.OpenRoot(d.copy.dir.upper())
 	if err != nil {
 		return err
 	}
 	defer upper.Close()
-	if err := content.Write(ctx, upperdir.Stack{Upper: upper}); err != nil {
+	if err := content(ctx, upperdir.Stack{Upper: upper}, d.copy.makeIndexDir()); err != nil {
 		return err
 	}
-	if err := d.mountNew(); err != nil {
-		return err
-	}
-	content.Index(ctx, upperdir.Stack{Upper: upper}, d.copy.makeIndexDir())
-	return nil
+	return d.copy.changeLocked("sync the content", func(*directory) error { return nil })
 }
 
 func (d *draft) Close() {}

@@ -54,9 +54,6 @@ type Step func(name string, run func() error) error
 
 // NewAgent returns the disk as a new agent sees it. Each of its changes goes through step.
 func (d *Disk) NewAgent(step Step) workspace.Disk {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.kept = nil
 	return &agent{disk: d, step: step, locks: map[string]*semaphore.Weighted{}}
 }
 
@@ -204,24 +201,18 @@ func (a *agent) EvictImage(id string) {
 
 func (d *Disk) keptPath(id string) string { return filepath.Join(d.dir, "kept-"+id) }
 
-// takeImageLocked moves a kept image to dir, and reports whether there was a suitable one. It requires mu.
-func (d *Disk) takeImageLocked(dir *directory, rec overlay.Record, version string) (bool, error) {
-	i := slices.IndexFunc(d.kept, func(image overlay.KeptImage) bool { return image.Key.Workspace == rec.Key.Workspace })
+// takeImageLocked moves a kept image to dir, and returns its version, or "" if there is no suitable one. It requires mu.
+func (d *Disk) takeImageLocked(dir *directory, rec overlay.Record) (version string, _ error) {
+	i := slices.IndexFunc(d.kept, func(image overlay.KeptImage) bool { return image.Fits(rec) })
 	if i < 0 {
-		return false, nil
+		return "", nil
 	}
 	image := d.kept[i]
-	if image.Version == version && !image.Fits(rec) {
-		return false, nil
-	}
 	d.kept = slices.Delete(d.kept, i, i+1)
-	if image.Version != version {
-		return false, nil
-	}
 	if err := os.Rename(d.keptPath(image.ID), dir.image()); err != nil {
-		return false, fmt.Errorf("taking a kept image: %w", err)
+		return "", fmt.Errorf("taking a kept image: %w", err)
 	}
-	return true, nil
+	return image.Version, nil
 }
 
 // errUnlocked is a bug in the code under test.

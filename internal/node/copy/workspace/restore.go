@@ -1,0 +1,69 @@
+package workspace
+
+import (
+	"context"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
+)
+
+// fill gives a new copy the offered checkpoint, and mounts it.
+func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) (err error) {
+	m, wanted := w.manager, offer.Checkpoint().Digest
+	if wanted != "" && wanted == draft.Version() {
+		err = draft.Mount(ctx)
+		m.count(&m.counts.Resumes, err)
+		return err
+	}
+	endTurn, err := w.waitForPod(ctx)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+	if wanted == "" {
+		err = draft.Initialize(ctx)
+		m.count(&m.counts.Restores, err)
+		return err
+	}
+	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })
+	content := offer.Content(w.reportProgress(grant.Progress{Restoring: true}))
+	defer content.Close()
+	if err := w.restore(ctx, draft, content, draft.Version() != ""); err != nil {
+		return err
+	}
+	return draft.Mount(ctx)
+}
+
+// restore is the one way in which a copy gets a checkpoint. If its image holds another one, it changes only the files that
+// differ. Otherwise, or if the image has no room for that or is damaged, it writes into a new one.
+func (w *workspace) restore(ctx context.Context, draft Draft, content *stored.Content, holdsCheckpoint bool) error {
+	m := w.manager
+	if holdsCheckpoint {
+		err := draft.Update(ctx, content.Write)
+		if err == nil || ctx.Err() != nil || stored.IsOfStore(err) {
+			return err
+		}
+		m.cfg.Log.Info("restoring a workspace that cannot be updated in place", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)
+	}
+	err := draft.Replace(ctx, content.Write)
+	m.count(&m.counts.Restores, err)
+	return err
+}
+
+// countOpen counts an open by what the node had of the offered files. kept is Draft.Version.
+func (m *Manager) countOpen(offer *stored.Offer, kept string, hadPacks bool) {
+	wanted := offer.Checkpoint().Digest
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch found := &m.counts.Found; {
+	case wanted == "" && !offer.Record().IsFork(): // there are no files yet
+	case kept != "" && kept == wanted:
+		found.Copy++
+	case kept != "":
+		found.OutdatedCopy++
+	case hadPacks:
+		found.Packs++
+	default:
+		found.Nothing++
+	}
+}

@@ -1,0 +1,44 @@
+package stored
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/node/store"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// CacheChecker replaces a Pod's UID in the calls that check the node's caches, so that they share one Pod's limit on a hung
+// store.
+const CacheChecker = "caches"
+
+// CachedDirectories returns the directories of which the node has cached packs.
+func (s *Store) CachedDirectories() []store.Directory { return s.dirs.Cache().Directories() }
+
+// CheckCached deletes the cached packs of a directory that its head no longer lists. A purge leaves none, and a drop of
+// history replaces all that have a dropped chunk.
+func (s *Store) CheckCached(ctx context.Context, dir store.Directory) error {
+	head, err := s.dirs.Series(plan.Ref{Namespace: dir.Namespace, UID: CacheChecker}, records.KindWorkspace, dir.ID).Head(ctx)
+	isGone := errors.Is(err, records.ErrPurged) || errors.Is(err, fs.ErrNotExist)
+	if err != nil && !isGone {
+		return err
+	}
+	s.dirs.Cache().Retain(dir, head.AllPacks())
+	return nil
+}
+
+// trimCache deletes the cached packs of a workspace that its head no longer lists.
+func (s *Store) trimCache(w Writer, head records.Record) {
+	s.dirs.Cache().Retain(store.Directory{Namespace: w.Pod.Namespace, ID: w.Workspace.ID}, head.AllPacks())
+}
+
+// IsCached reports whether the node has cached packs of the workspace, or of its parent if it is a fork.
+func (h Head) IsCached() bool {
+	return slices.ContainsFunc(h.store.CachedDirectories(), func(dir store.Directory) bool {
+		isOfWorkspace := dir.ID == h.writer.Workspace.ID || dir.ID == h.record.Object.Parent.ID
+		return isOfWorkspace && dir.Namespace == h.writer.Pod.Namespace
+	})
+}
