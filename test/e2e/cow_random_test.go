@@ -73,6 +73,20 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 	}
 }
 
+func inheritedFilesSeeWrites(t *testing.T, w *cowWorld, pods tenants) {
+	pods.each(t, func(t *testing.T, p *corev1.Pod) {
+		origin := w.asWorkspace(t, scratch("origin"))
+		w.mustGrant(t, p, origin)
+		w.in(t, p, "sh", "-ec", `cd "$1"; echo 1 >app.db; echo 1 >first; ln first second`, "-", inPod+"/origin")
+		saved := w.save(t, origin)
+		w.mustGrant(t, p, w.fork(t, saved, "fork"), w.snapshotCopy(t, saved, "copy"))
+		for _, target := range []string{"fork", "copy"} {
+			const script = `tenant write-mapped app.db app.db; tenant write-mapped first second; cat app.db first`
+			w.wantOutput(t, p, "cd "+inPod+"/"+target+"; "+script, "2\n2\n")
+		}
+	})
+}
+
 // createShadow copies a clone to a plain directory, in which every operation must have the same result. It first makes
 // ordinary files of the two that are special in a clone:
 //   - The index of a restored base names that node's inodes. One in the copy is stored like any other file.

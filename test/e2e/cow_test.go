@@ -70,6 +70,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("gVisor's cache keeps no workspace", gVisorKeepsNoWorkspace)
 	run("fscheck passes", fscheckPasses)
 	run("a workspace and its snapshots equal a shadow copy", copiesEqualTheirShadows)
+	run("databases and hard links see writes", inheritedFilesSeeWrites)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
 	run("the agent creates the nodes of new loop devices", moreCopiesThanLoopDevices)
 	t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })

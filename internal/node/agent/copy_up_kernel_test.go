@@ -222,4 +222,15 @@ func TestACopyUpLeavesOutPackagesAndWhatExceedsAQuarterOfTheSize(t *testing.T) {
 	must(t, os.Truncate(unpackedPins(n)[0]+"/copy-up", 60))
 	mustResumeElsewhere(p, p, fork)
 	mustHaveCopiedUp(p, append(want, "unseen.db")...)
+
+	// Another file now fits into the quarter, but at first not into half of the free space.
+	must(t, os.Remove(pathIn(p, "w/1.db")))
+	var disk unix.Statfs_t
+	must(t, unix.Statfs(pathIn(p, "w"), &disk))
+	write(p, "w/filler", strings.Repeat("x", int(disk.Bavail)*4096-2*mebibyte))
+	mustResumeElsewhere(p, p, fork)
+	mustHaveCopiedUp(p, "2.db", "deep/small.db", "filler", "s.mdb", "unseen.db")
+	must(t, os.Remove(pathIn(p, "w/filler")))
+	mustResumeElsewhere(p, p, fork)
+	mustHaveCopiedUp(p, "2.db", "3.db", "deep/small.db", "s.mdb", "unseen.db")
 }

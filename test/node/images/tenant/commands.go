@@ -48,6 +48,8 @@ func run(args []string, stop <-chan os.Signal, out io.Writer) error {
 		return listen(rest, stop, out)
 	case "mutate":
 		return mutate(rest, out)
+	case "write-mapped":
+		return writeMapped(rest)
 	case "tree":
 		return printTree(rest, out)
 	}
@@ -179,4 +181,33 @@ func listen(args []string, stop <-chan os.Signal, out io.Writer) error {
 		fmt.Fprintln(out, "connected")
 		_ = c.Close()
 	}
+}
+
+// writeMapped does what the reader and the writer of a memory-mapped database do.
+func writeMapped(args []string) error {
+	if len(args) != 2 {
+		return usageError("want MAPPED FILE")
+	}
+	reader, err := os.Open(args[0])
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	mapping, err := syscall.Mmap(int(reader.Fd()), 0, 1, syscall.PROT_READ, syscall.MAP_SHARED)
+	if err != nil {
+		return err
+	}
+	next := mapping[0] + 1
+	writer, err := os.OpenFile(args[1], os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer writer.Close()
+	if _, err := writer.Write([]byte{next}); err != nil {
+		return err
+	}
+	if mapping[0] != next {
+		return fmt.Errorf("the mapping of %s has the old byte", args[0])
+	}
+	return nil
 }

@@ -26,6 +26,7 @@ const usage = `usage: tenant COMMAND
   crash-after D                   end by SIGKILL after D
   listen SOCKET                   print "connected" for each connection
   mutate [-seed N] [-count N] DIR SHADOW    apply the same random operations to both, and compare the results
+  write-mapped MAPPED FILE        map MAPPED read-only, change the first byte of FILE, and fail unless the mapping shows that
   tree DIR                        mode, content and links of every path beneath DIR
 `
 
