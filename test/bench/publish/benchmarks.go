@@ -67,15 +67,18 @@ func (b benchmark) publish(ctx context.Context, docs string, sample loadSampler)
 	if err := cmd.Run(); err != nil {
 		return err
 	}
-	if err := awaitIdle(sample); err != nil {
-		return fmt.Errorf("after the run, %w", err)
-	}
 	parts, err := results.Submitted(inbox)
 	if err != nil {
 		return err
 	}
 	if len(parts) == 0 {
 		return fmt.Errorf("%q has measured nothing", b.command)
+	}
+	if err := awaitIdle(sample); err != nil {
+		for _, p := range parts { // `make e2e` prints nothing of a test that passes
+			fmt.Println(strings.Join(p.Details, "\n"))
+		}
+		return fmt.Errorf("after the run, %w", err)
 	}
 	return results.Update(docs, parts...)
 }
