@@ -35,9 +35,9 @@ It took %[4]s on %[5]s.
 	r.printf(`
 In milliseconds: median (maximum). The CPU time is that of the processes, without the kernel's threads.
 `)
-	r.table("Files", "What", "took", "CPU", "requests", "MB down")
+	r.table("Files", "What", "runs", "took", "CPU", "requests", "MB down")
 	row := func(files, what string, c restoreCost) {
-		r.row(files, what, c.took.few(), c.cpu.p50().Milliseconds(), c.requests, fmt.Sprintf("%.2f", float64(c.downloaded)/1e6))
+		r.row(files, what, len(c.took), c.took.few(), c.cpu.p50().Milliseconds(), c.requests, fmt.Sprintf("%.2f", float64(c.downloaded)/1e6))
 	}
 	chart := &results.Chart{Title: "A restore from a bucket, at 30 ms per request"}
 	for _, t := range s.trees {
@@ -47,6 +47,9 @@ In milliseconds: median (maximum). The CPU time is that of the processes, withou
 		row("", "tar", t.tar)
 		row("", "resume that finds its copy", t.resume)
 		row("", "return after one line has changed elsewhere", t.update)
+		if t.peerRuns < results.MinRuns {
+			continue
+		}
 		chart.Comparisons = append(chart.Comparisons, results.Comparison{
 			Task:   files,
 			Ours:   []results.Bar{results.Median("workspace", t.restore.took)},

@@ -33,14 +33,16 @@ const (
 type restoreTree struct {
 	name, title string
 	size        int64 // of its workspace
+	// peerRuns is how often restic and tar restore it. They take minutes for the largest.
+	peerRuns int
 }
 
 func restoreTrees() []restoreTree {
 	return []restoreTree{
-		{"python", "Python packages", 512 << 20},
-		{"node_modules", "node_modules", 640 << 20},
-		{"file", "One large file", 512 << 20},
-		{"tenfold", "Ten times the Python packages", 4 << 30},
+		{"python", "Python packages", 512 << 20, results.MinRuns},
+		{"node_modules", "node_modules", 640 << 20, results.MinRuns},
+		{"file", "One large file", 512 << 20, results.MinRuns},
+		{"tenfold", "Ten times the Python packages", 4 << 30, 1},
 	}
 }
 
@@ -191,6 +193,19 @@ func (w *restoreWorld) measurePeer(c *restoreCost, n storeNode, script, url, dir
 	})
 }
 
+// measurePeers restores the tree into two directories. The first time, it also checks the workspace of the node's Pod.
+func (w *restoreWorld) measurePeers(out *treeResult, n storeNode, byRestic, byTar string) {
+	n.b.Helper()
+	url := w.front.Endpoint + "/" + storetest.Bucket + "/" + out.name
+	w.measurePeer(&out.restic, n, `restic --repo "s3:$1/restic" --option s3.region=`+storetest.Region+` restore latest --target "$2"`, url, byRestic)
+	n.truncateFiles(byRestic)
+	w.measurePeer(&out.tar, n, `curl -sSf --noproxy '*' "$1/files.tar.zst" | zstd -d | tar -x --no-same-owner -C "$2"`, url, byTar)
+	if len(out.tar.took) == 1 {
+		n.command("diff", "--recursive", "--no-dereference", byTar, n.mountPath(n.pods[0]))
+	}
+	n.truncateFiles(byTar)
+}
+
 func (w *restoreWorld) measureTree(b *testing.B, tree restoreTree) treeResult {
 	b.Helper()
 	out := treeResult{restoreTree: tree}
@@ -210,14 +225,9 @@ func (w *restoreWorld) measureTree(b *testing.B, tree restoreTree) treeResult {
 		b.Run(fmt.Sprint(round), func(b *testing.B) {
 			n := w.startNode(b, 1)
 			n.profile(func() { w.measureMount(&out.restore, n, m) })
-			url := w.front.Endpoint + "/" + storetest.Bucket + "/" + tree.name
-			w.measurePeer(&out.restic, n, `restic --repo "s3:$1/restic" --option s3.region=`+storetest.Region+` restore latest --target "$2"`, url, byRestic)
-			n.truncateFiles(byRestic)
-			w.measurePeer(&out.tar, n, `curl -sSf --noproxy '*' "$1/files.tar.zst" | zstd -d | tar -x --no-same-owner -C "$2"`, url, byTar)
-			if round == 0 {
-				n.command("diff", "--recursive", "--no-dereference", byTar, n.mountPath(n.pods[0]))
+			if round < tree.peerRuns {
+				w.measurePeers(&out, n, byRestic, byTar)
 			}
-			n.truncateFiles(byTar)
 			must(b, n.pods[0].clear())
 
 			w.measureMount(&out.resume, n, m)
@@ -231,7 +241,7 @@ func (w *restoreWorld) measureTree(b *testing.B, tree restoreTree) treeResult {
 	return out
 }
 
-// truncateFiles frees the disk space of a directory, but not its inodes.
+// truncateFiles frees most of the disk space of a directory, but not its inodes.
 func (n storeNode) truncateFiles(dir string) {
 	n.b.Helper()
 	n.shell(`find "$1" -type f -size +16k -exec truncate --size 0 {} +`, dir)
