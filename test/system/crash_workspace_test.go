@@ -2,10 +2,13 @@ package system_test
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -66,6 +69,17 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 			return p.isSuspended
 		},
 		"resume": mount,
+		"update": func(p *cowPod, m grant.Mount) func() bool {
+			p.saveAndWait(1)
+			target := p.head().Newest().Number
+			must(p.t, os.Remove(filepath.Join(p.VolumePath(), "w/new")))
+			p.suspend()
+			head, err := p.inStore(workspaceRef).RequestRewind(p.t.Context(), target)
+			must(p.t, err)
+			_, err = checkpoints.Rewind(p.t.Context(), p.inStore(workspaceRef).Series(), head.Rewind.Request, nil)
+			must(p.t, err)
+			return mount(p, m)
+		},
 		"restore": func(p *cowPod, m grant.Mount) func() bool {
 			m.Size *= 2
 			return mount(p, m)
