@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math/rand/v2"
 	"os"
+	"path"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -67,6 +70,22 @@ func TestAnUpdateRemovesWhatNoSaveHasStored(t *testing.T) {
 		editInPlace(t, v.path+"/edited")
 		v.update(earlier)
 		wantTree(t, want, readTree(t, v.path), 0)
+	}
+}
+
+func TestAnUpdateRemovesAnEntryWhosePathIsTooLongToSave(t *testing.T) {
+	v := newOverlay(t)
+	name := strings.Repeat("n", 250)
+	deepest := strings.Repeat(name+"/", 16)
+	root, err := os.OpenRoot(v.stack.Upper.Path())
+	check(t, err)
+	defer root.Close()
+	check(t, root.MkdirAll(deepest+name+"/dir", 0o755))
+	v.save()
+	check(t, upperdir.CheckRestore(t.Context(), v.saved.Root, v.saved, v.stack, v.restoreOptions()))
+	v.update(v.saved)
+	if left, err := fs.ReadDir(root.FS(), path.Clean(deepest)); len(left) > 0 || err != nil {
+		t.Errorf("the directory has %d entries, %v", len(left), err)
 	}
 }
 

@@ -24,7 +24,7 @@ type DiskCache interface {
 
 const (
 	// maxOpenFiles limits the descriptors of one Reader.
-	maxOpenFiles = 64
+	maxOpenFiles = 32
 	// maxTempBytes limits the temporary files of a Reader that has no DiskCache.
 	maxTempBytes = 128 << 20
 )

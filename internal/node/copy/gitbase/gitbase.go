@@ -8,21 +8,16 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"sync"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/unpacked"
 	"github.com/datalayer/node-mounts/internal/node/store"
-	"github.com/datalayer/node-mounts/internal/node/turn"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
-	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/turn"
 )
-
-// maxNamedBases is the size at which Bases.namedBases starts again empty.
-const maxNamedBases = 1024
 
 var (
 	// ErrNotStored means that the copy's directory in the store has no Git base.
@@ -53,10 +48,6 @@ type Bases struct {
 
 	// turns contains a queue for each Pod, so that its limit sees each restore before the next begins.
 	turns turn.Queues
-
-	mu sync.Mutex // guards namedBases
-	// namedBases caches the results of baseNamedBy, by the snapshot's digest.
-	namedBases map[pack.Digest]pack.Digest
 }
 
 // Restore returns a directory with the stored base of a workspace or a snapshot, and keeps it for the copy until
@@ -85,7 +76,7 @@ func (b *Bases) restore(ctx context.Context, rec overlay.Record, origin *unpacke
 		return "", fmt.Errorf("looking for the Git base in the store: %w", err)
 	}
 	// A fork keeps the URL that it was made with, even if its parent has moved to another one.
-	if err := b.checkStored(ctx, bases, origin.Head.Base.Source, rec); err != nil {
+	if err := checkStored(ctx, bases, origin.Head.Base.Source, rec); err != nil {
 		return "", err
 	}
 	endTurn, err := b.turns.Wait(ctx, rec.Pod.UID)
@@ -100,7 +91,7 @@ func (b *Bases) restore(ctx context.Context, rec overlay.Record, origin *unpacke
 }
 
 // checkStored returns an error unless the stored base, which came from url, is the one that the copy's grant names.
-func (b *Bases) checkStored(ctx context.Context, bases checkpoints.Bases, url string, rec overlay.Record) error {
+func checkStored(ctx context.Context, bases checkpoints.Bases, url string, rec overlay.Record) error {
 	head := bases.Head
 	switch {
 	case !head.Git.Exists(), !head.Base.SameContent(rec.Base):
@@ -111,38 +102,16 @@ func (b *Bases) checkStored(ctx context.Context, bases checkpoints.Bases, url st
 		return nil
 	}
 	// The digest in the grant covers the snapshot's header, and through that its base.
-	named, err := b.baseNamedBy(ctx, bases.Series, records.Layer{Root: unpacked.RootOf(rec.SnapshotDir), Packs: head.Packs})
-	if err != nil {
-		return err
-	}
-	if named != head.Git.Root {
-		return fmt.Errorf("%w: the Git base does not have the digest that the snapshot names", layer.ErrDamaged)
-	}
-	return nil
-}
-
-// baseNamedBy returns the digest of the Git base in a snapshot's header. It caches that, because reading one chunk takes
-// the indexes of all packs, which would slow down every copy.
-func (b *Bases) baseNamedBy(ctx context.Context, series records.Series, snapshot records.Layer) (pack.Digest, error) {
-	b.mu.Lock()
-	named, isCached := b.namedBases[snapshot.Root]
-	b.mu.Unlock()
-	if isCached {
-		return named, nil
-	}
-	tree, closeTree := checkpoints.OpenLayer(series, snapshot)
+	tree, closeTree := checkpoints.OpenLayer(bases.Series, records.Layer{Root: unpacked.RootOf(rec.SnapshotDir), Packs: head.Packs})
 	defer closeTree()
 	header, err := layer.ReadHeader(ctx, tree)
 	if err != nil {
-		return pack.Digest{}, fmt.Errorf("reading the snapshot's header: %w", err)
+		return fmt.Errorf("reading the snapshot's header: %w", err)
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.namedBases == nil || len(b.namedBases) >= maxNamedBases {
-		b.namedBases = map[pack.Digest]pack.Digest{}
+	if header.Git != head.Git.Root {
+		return fmt.Errorf("%w: the Git base does not have the digest that the snapshot names", layer.ErrDamaged)
 	}
-	b.namedBases[snapshot.Root] = header.Git
-	return header.Git, nil
+	return nil
 }
 
 // checkLimit bounds the restored bases of a Pod like its checkouts. Each was a checkout once, and no tenant can add to

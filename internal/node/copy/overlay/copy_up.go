@@ -11,8 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 )
@@ -77,10 +75,6 @@ func areAllNames(root *os.Root, names []string, file fs.FileInfo) bool {
 	return len(names) == int(file.Sys().(*syscall.Stat_t).Nlink) && !slices.ContainsFunc(names[1:], isOtherFile)
 }
 
-func allocated(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Blocks * 512 }
-
-type hole struct{ start, end int64 }
-
 // measure returns the holes of a file, and the most that its copy-up takes with the directories of its names.
 func measure(root *os.Root, names []string, size int64) (holes []hole, bytes int64, _ error) {
 	const filledBytes = 1 << 20 // overlayfs fills up to this much of each hole
@@ -93,17 +87,11 @@ func measure(root *os.Root, names []string, size int64) (holes []hole, bytes int
 	for _, name := range names {
 		bytes += int64(2+strings.Count(name, "/")) * blockSize
 	}
-	for h := (hole{}); ; holes = append(holes, h) {
-		if h.start, err = f.Seek(h.end, unix.SEEK_HOLE); err != nil || h.start == size {
-			return holes, bytes, nil
-		}
-		if h.end, err = f.Seek(h.start, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
-			h.end = size
-		} else if err != nil {
-			return nil, 0, err
-		}
+	holes, err = holesOf(f, size)
+	for _, h := range holes {
 		bytes -= max(0, h.end-h.start-filledBytes)
 	}
+	return holes, bytes, err
 }
 
 // copyUpFile changes nothing if the file is in the upper layer.
@@ -119,9 +107,7 @@ func copyUpFile(root *os.Root, names []string, old fs.FileInfo, holes []hole) er
 	}
 	if hasFilledHoles := allocated(copied) > allocated(old); hasFilledHoles {
 		defer keepModTime(root, names[0])()
-		for _, h := range holes {
-			_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, h.start, h.end-h.start) // or it keeps its zeros
-		}
+		punch(f, holes)
 	}
 	if os.SameFile(old, copied) { // a copy-up gives a file with hard links another inode number
 		return nil

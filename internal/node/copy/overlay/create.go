@@ -104,7 +104,7 @@ func (c *Copy) fillHoles() error {
 	}
 	space := c.newAllocation()
 	defer space.Release()
-	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: max(info.Size()-allocatedBytes(info), 0)}); err != nil {
+	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: max(info.Size()-allocated(info), 0)}); err != nil {
 		return err
 	}
 	return space.Commit(func() error { return diskspace.Allocate(c.join(imageFile), info.Size()) })

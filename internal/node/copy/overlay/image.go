@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"math"
 	"os"
-	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -85,42 +84,6 @@ func ioctl[T any](dir *beneath.Dir, request uintptr, argument *T) error {
 		}
 		return nil
 	})
-}
-
-// freeUnwritten frees the blocks of an image that have been allocated but never written, which SEEK_HOLE counts as holes.
-// The inode tables alone are a sixteenth of it.
-func freeUnwritten(image string) error {
-	f, err := os.OpenFile(image, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	for size, end := sizeOf(image), int64(0); end < size; {
-		start, err := f.Seek(end, unix.SEEK_HOLE)
-		if err != nil || start == size {
-			return err
-		}
-		end, err = f.Seek(start, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) { // only a hole follows
-			end, err = size, nil
-		}
-		if err != nil {
-			return err
-		}
-		if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start); err != nil {
-			return os.NewSyscallError("fallocate", err)
-		}
-	}
-	return nil
-}
-
-// allocatedBytes returns what a file takes on its disk.
-func allocatedBytes(info fs.FileInfo) int64 {
-	const statBlock = 512
-	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return st.Blocks * statBlock
-	}
-	return info.Size()
 }
 
 // withFile reopens a directory, because an O_PATH descriptor accepts neither an ioctl nor syncfs.

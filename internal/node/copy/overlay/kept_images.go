@@ -57,9 +57,9 @@ func (c *Copy) KeepImage(ctx context.Context, version string) {
 	if err := c.unmountAll(ctx); err != nil {
 		return
 	}
-	_ = freeUnwritten(c.join(imageFile)) // or it takes more space
+	freeUnwritten(c.join(imageFile))
 	if info, err := os.Stat(c.join(imageFile)); err == nil {
-		image := KeptImage{Format: recordVersion, Record: rec, Version: version, Modified: info.ModTime(), Bytes: allocatedBytes(info)}
+		image := KeptImage{Format: recordVersion, Record: rec, Version: version, Modified: info.ModTime(), Bytes: allocated(info)}
 		c.copies.images.add(c.directory, image)
 	}
 }

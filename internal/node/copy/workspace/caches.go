@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"slices"
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
-	"github.com/datalayer/node-mounts/internal/node/store"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
@@ -28,38 +26,33 @@ func (m *Manager) keptCheckpoint(rec overlay.Record) string {
 	return ""
 }
 
-// runCacheChecks checks all that the node has cached at once and at each interval, until ctx is canceled.
-func (m *Manager) runCacheChecks(ctx context.Context, images []overlay.KeptImage, dirs []store.Directory) {
-	for {
-		for _, image := range images {
-			m.runCheck(ctx, image.Key.Workspace, func() error { return m.checkImage(ctx, image) })
-		}
-		for _, dir := range dirs {
-			m.runCheck(ctx, dir.ID, func() error { return m.cfg.Store.CheckCached(ctx, dir) })
+// runCacheChecks makes these checks at once, and new ones at each interval, until ctx is canceled.
+func (m *Manager) runCacheChecks(ctx context.Context, checks []func(context.Context) error) {
+	for ; ; checks = m.listCacheChecks() {
+		for _, check := range checks {
+			err := panics.CatchAndLog(m.cfg.Log, func() error { return check(ctx) })
+			if err != nil && ctx.Err() == nil {
+				m.cfg.Log.Warn("checking whether cached data has been purged", "error", err)
+			}
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-m.host.Clock.After(cacheCheckInterval):
 		}
-		images, dirs = m.cfg.Disk.KeptImages(), m.unreadDirectories()
 	}
 }
 
-// unreadDirectories returns the directories with cached packs whose heads no saver reads. Each read of a head deletes
-// the cached packs that it does not list.
-func (m *Manager) unreadDirectories() []store.Directory {
-	isRead := map[store.Directory]bool{}
+// listCacheChecks returns a check for each kept image, and for the cached packs of each directory that no saver reads.
+func (m *Manager) listCacheChecks() (checks []func(context.Context) error) {
+	for _, image := range m.cfg.Disk.KeptImages() {
+		checks = append(checks, func(ctx context.Context) error { return m.checkImage(ctx, image) })
+	}
+	var writers []stored.Writer
 	for _, w := range m.all() {
-		isRead[store.Directory{Namespace: w.pod.Namespace, ID: w.writer().Workspace.ID}] = true
+		writers = append(writers, w.writer())
 	}
-	return slices.DeleteFunc(m.cfg.Store.CachedDirectories(), func(dir store.Directory) bool { return isRead[dir] })
-}
-
-func (m *Manager) runCheck(ctx context.Context, name string, check func() error) {
-	if err := panics.CatchAndLog(m.cfg.Log, check); err != nil && ctx.Err() == nil {
-		m.cfg.Log.Warn("checking whether cached data has been purged", "directory", name, "error", err)
-	}
+	return append(checks, m.cfg.Store.CacheChecks(writers)...)
 }
 
 // checkImage deletes a kept image that may contain data which its user has removed from the store. The free blocks of an

@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
-	"github.com/datalayer/node-mounts/internal/node/turn"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/turn"
 )
 
 // Config configures a Manager.
@@ -80,8 +80,8 @@ func (m *Manager) Start(lifetime context.Context, host Host) {
 		// The first step is due at once: the Pod may have ended, which the agent does not learn without the API server.
 		w.startSaver(time.Time{})
 	}
-	images, dirs := m.cfg.Disk.KeptImages(), m.unreadDirectories()
-	m.savers.Go(func() { m.runCacheChecks(lifetime, images, dirs) })
+	checks := m.listCacheChecks()
+	m.savers.Go(func() { m.runCacheChecks(lifetime, checks) })
 }
 
 // Close waits for the savers, and leaves every copy mounted. The lifetime of Start must have been canceled.

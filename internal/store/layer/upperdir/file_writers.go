@@ -18,9 +18,10 @@ import (
 // creates all names, in order, and hands the open files to others. It does so in batches, because waking a goroutine for
 // each small file would cost more than it saves.
 const (
-	maxWriters  = 8
-	batchPieces = 32
-	batchBytes  = 256 << 10
+	maxWriters = 8
+	batchBytes = 256 << 10
+	// maxPieces limits those of all batches. Most files have two, and each takes a descriptor.
+	maxPieces = 128
 )
 
 // fileWriters fills new files, and gives them their attributes. Only one goroutine may call its methods.
@@ -31,9 +32,9 @@ type fileWriters struct {
 	running sync.WaitGroup
 	fail    context.CancelCauseFunc
 
-	filling []piece
-	bytes   int64  // of filling
-	buf     []byte // of the caller
+	filling []piece // its capacity is that of a batch
+	bytes   int64   // of filling
+	buf     []byte  // of the caller
 }
 
 // newFile is a file that several goroutines may be writing. The one that ends its last piece closes it.
@@ -54,6 +55,7 @@ func (w *fileWriters) start(ctx context.Context) context.Context {
 	ctx, w.fail = context.WithCancelCause(ctx)
 	count := min(max(runtime.GOMAXPROCS(0), 2), maxWriters)
 	w.batches = make(chan []piece, count)
+	w.filling = make([]piece, 0, maxPieces/(2*count+1)) // the writers and the channel have count batches each
 	for range count {
 		w.running.Go(func() {
 			var buf []byte
@@ -108,9 +110,9 @@ func (w *fileWriters) queue(ctx context.Context, p piece) error {
 	}
 	w.filling = append(w.filling, p)
 	w.bytes += p.extent.Length
-	if len(w.filling) == batchPieces || w.bytes >= batchBytes {
+	if len(w.filling) == cap(w.filling) || w.bytes >= batchBytes {
 		w.batches <- w.filling
-		w.filling, w.bytes = make([]piece, 0, batchPieces), 0
+		w.filling, w.bytes = make([]piece, 0, cap(w.filling)), 0
 	}
 	return context.Cause(ctx)
 }

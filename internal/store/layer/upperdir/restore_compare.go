@@ -5,7 +5,6 @@ package upperdir
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -42,10 +41,10 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 
 	c := &comparison{upper: newUpper(r.stack), index: openNewestIndex(r.IndexDir, r.stack.Tables)}
 	defer c.index.close()
-	var tooLong error
-	c.upper.omitted = func(_ string, why layer.Reason) {
-		if why == layer.PathTooLong {
-			tooLong = fmt.Errorf("the directory has an entry that no save has stored: %w", unix.ENAMETOOLONG)
+	var omittedErr error
+	c.upper.omitted = func(path string, why layer.Reason) {
+		if why == layer.PathTooLong && omittedErr == nil { // the walk has no entry for it
+			omittedErr = report.extra(&format.Entry{Key: format.KeyOf(path)})
 		}
 	}
 	err := c.run(ctx, func(onDisk *format.Entry) error {
@@ -62,7 +61,7 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 	if err == nil {
 		err = reportMissingBefore(format.Nowhere) // nowhere sorts after every key
 	}
-	return errors.Join(err, tooLong)
+	return errors.Join(err, omittedErr)
 }
 
 // canStay reports whether an entry of the disk can serve for one of the tree. A directory gets its attributes again in

@@ -175,7 +175,7 @@ func (r request) validate() error {
 
 // inTurn runs a call on the storage once its caller may have another.
 func (c *connection) inTurn(ctx context.Context, r request, call func() error) error {
-	endTurn, err := c.limits.calls.await(ctx, r.Caller)
+	endTurn, err := c.limits.calls.Wait(ctx, r.Caller)
 	if err != nil {
 		return err
 	}

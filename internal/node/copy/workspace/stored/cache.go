@@ -15,12 +15,24 @@ import (
 // store.
 const CacheChecker = "caches"
 
-// CachedDirectories returns the directories of which the node has cached packs.
-func (s *Store) CachedDirectories() []store.Directory { return s.dirs.Cache().Directories() }
+// CacheChecks returns a check for each directory with cached packs, except for those of these writers, who read their
+// heads in any case.
+func (s *Store) CacheChecks(except []Writer) (checks []func(context.Context) error) {
+	for _, dir := range s.dirs.Cache().Directories() {
+		if !slices.ContainsFunc(except, func(w Writer) bool { return w.directory() == dir }) {
+			checks = append(checks, func(ctx context.Context) error { return s.checkCached(ctx, dir) })
+		}
+	}
+	return checks
+}
 
-// CheckCached deletes the cached packs of a directory that its head no longer lists. A purge leaves none, and a drop of
+func (w Writer) directory() store.Directory {
+	return store.Directory{Namespace: w.Pod.Namespace, ID: w.Workspace.ID}
+}
+
+// checkCached deletes the cached packs of a directory that its head no longer lists. A purge leaves none, and a drop of
 // history replaces all that have a dropped chunk.
-func (s *Store) CheckCached(ctx context.Context, dir store.Directory) error {
+func (s *Store) checkCached(ctx context.Context, dir store.Directory) error {
 	head, err := s.dirs.Series(plan.Ref{Namespace: dir.Namespace, UID: CacheChecker}, records.KindWorkspace, dir.ID).Head(ctx)
 	isGone := errors.Is(err, records.ErrPurged) || errors.Is(err, fs.ErrNotExist)
 	if err != nil && !isGone {
@@ -32,12 +44,12 @@ func (s *Store) CheckCached(ctx context.Context, dir store.Directory) error {
 
 // trimCache deletes the cached packs of a workspace that its head no longer lists.
 func (s *Store) trimCache(w Writer, head records.Record) {
-	s.dirs.Cache().Retain(store.Directory{Namespace: w.Pod.Namespace, ID: w.Workspace.ID}, head.AllPacks())
+	s.dirs.Cache().Retain(w.directory(), head.AllPacks())
 }
 
 // IsCached reports whether the node has cached packs of the workspace, or of its parent if it is a fork.
 func (h Head) IsCached() bool {
-	return slices.ContainsFunc(h.store.CachedDirectories(), func(dir store.Directory) bool {
+	return slices.ContainsFunc(h.store.dirs.Cache().Directories(), func(dir store.Directory) bool {
 		isOfWorkspace := dir.ID == h.writer.Workspace.ID || dir.ID == h.record.Object.Parent.ID
 		return isOfWorkspace && dir.Namespace == h.writer.Pod.Namespace
 	})

@@ -10,6 +10,9 @@ import (
 
 // Queues has one queue for each key, such as the UID of a Pod. The zero value is ready for use.
 type Queues struct {
+	// AtOnce is how many callers with one key can have their turns together. 0 means 1.
+	AtOnce int64
+
 	mu    sync.Mutex // guards byKey and each queue's users
 	byKey map[string]*queue
 }
@@ -20,7 +23,7 @@ type queue struct {
 	users int // the goroutine that has the turn, and those that wait
 }
 
-// Wait returns when all earlier callers with this key have ended their turns, or with an error when ctx is canceled.
+// Wait returns when it is the turn of this caller among those with its key, or with an error when ctx is canceled.
 func (q *Queues) Wait(ctx context.Context, key string) (endTurn func(), err error) {
 	joined := q.join(key)
 	if err := joined.turn.Acquire(ctx, 1); err != nil {
@@ -40,7 +43,7 @@ func (q *Queues) join(key string) *queue {
 		q.byKey = map[string]*queue{}
 	}
 	if q.byKey[key] == nil {
-		q.byKey[key] = &queue{turn: semaphore.NewWeighted(1)}
+		q.byKey[key] = &queue{turn: semaphore.NewWeighted(max(q.AtOnce, 1))}
 	}
 	q.byKey[key].users++
 	return q.byKey[key]
