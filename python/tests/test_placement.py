@@ -15,7 +15,7 @@ from kubernetes import config
 from kubernetes_asyncio import config as async_config
 from warm_pool import HINT, NODES, READY, WarmPool
 
-from node_mounts import NoSpaceError, Workspace
+from node_mounts import NoSpaceError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
 from node_mounts._sync import run_blocking
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
@@ -174,6 +174,14 @@ def test_a_call_tries_only_one_other_node(sandboxes: SandboxClient, warm: WarmPo
     with pytest.raises(NoSpaceError):
         wake(sandbox)
     assert (len(warm.assigned), warm.claims()) == (3, [])
+
+
+def test_a_call_after_a_timeout_avoids_the_node(sandboxes: SandboxClient, warm: WarmPool) -> None:
+    asleep(sandboxes, warm)
+    warm.hung = {NODES[0]}
+    with pytest.raises(WaitTimeoutError):
+        start(sandboxes, warm, sandbox_ready_timeout=3)
+    assert warm.hints[1] == NODES[0] != node_of(start(sandboxes, warm), warm)
 
 
 def test_a_mount_that_fails_in_a_running_sandbox_does_not_move_it(sandboxes: SandboxClient, warm: WarmPool) -> None:

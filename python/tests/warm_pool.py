@@ -27,6 +27,7 @@ class WarmPool:
         self.name = f"pool-{secrets.token_hex(4)}"
         self.ignores_hints = False
         self.failures: dict[str, str] = {}  # the code with which each mount of the target "app" fails, by node
+        self.hung: set[str] = set()  # the nodes whose agents report nothing
         self.batch = 1  # no claim is served until so many wait
         self.hints: list[str | None] = []  # for each claim so far, the node of the Sandbox that it has named
         self.assigned: list[str] = []  # for each claim so far, the Sandbox that it has got
@@ -101,5 +102,6 @@ class WarmPool:
         labels = {CLAIM_UID_LABEL: metadata["uid"]}
         agent = Agent(cluster, cluster.add_pod(name=name, labels=labels, ownerReferences=controlled_by(sandbox)), node)
         agent.failures = {"app": self.failures[node]} if node in self.failures else {}
+        agent.paused = node in self.hung
         self.agents[metadata["uid"]] = agent.__enter__()
         cluster.http("PATCH", self.path(CLAIMS, metadata["name"]), {"status": READY | {"sandbox": {"name": name}}})

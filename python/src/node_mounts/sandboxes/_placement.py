@@ -21,12 +21,20 @@ TEMPLATE_ANNOTATION = "agents.x-k8s.io/sandbox-template-ref"
 HASH_LABEL = "agents.x-k8s.io/sandbox-template-hash"
 # The node to which a claim was steered because of its files.
 NODE_ANNOTATION = "mounts.datalayer.io/preferred-node"
-# The reasons of the failures that another node may not have.
-NODE_REASONS = ("NoSpace", "MountFailed", "TooManyMounts", "VolumeRefused", "HolderFailed", "StoreUnavailable")
+# The reasons of the failures that another node may not have. InProgress is a timeout, as if the node's agent hangs.
+NODE_REASONS = (
+    "NoSpace",
+    "MountFailed",
+    "TooManyMounts",
+    "VolumeRefused",
+    "HolderFailed",
+    "StoreUnavailable",
+    "InProgress",
+)
 # For how many seconds after such a failure a sandbox avoids the node.
 AVOID_TIMEOUT = 600
-# The autoscalers set these instead of cordoning a node.
-DRAIN_TAINTS = ("ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted")
+# These announce evictions on a node that is not cordoned.
+DRAIN_TAINTS = ("ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "node.kubernetes.io/disk-pressure")
 
 log = logging.getLogger("node_mounts")
 
