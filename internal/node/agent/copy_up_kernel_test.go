@@ -2,6 +2,7 @@ package agent_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -233,4 +234,24 @@ func TestACopyUpLeavesOutPackagesAndWhatExceedsAQuarterOfTheSize(t *testing.T) {
 	must(t, os.Remove(pathIn(p, "w/filler")))
 	mustResumeElsewhere(p, p, fork)
 	mustHaveCopiedUp(p, "2.db", "3.db", "deep/small.db", "s.mdb", "unseen.db")
+}
+
+func TestACopyUpWithoutInodesSeparatesNoLinks(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, parent := n.RunningPod("origin"), workspaceOf(n, scratch("w"))
+	parent.Size = 64 * mebibyte
+	mustMount(origin, parent)
+	part := strings.Repeat("x", grant.MinSize/4*2/3)
+	createFiles(origin, map[string]string{"1.db": part, "x/y/z/a": part}, map[string]string{"d/e/f/b": "x/y/z/a"})
+	mustSave(origin, "w")
+	p, fork := n.RunningPod("fork"), forkFrom(n, parent, "fork@f1")
+	fork.Size = grant.MinSize
+	mustMount(p, fork)
+	must(t, errors.Join(os.Remove(pathIn(p, "w/1.db")), os.Mkdir(pathIn(p, "w/many"), 0o755)))
+	untilFull(t, pathIn(p, "w/many"), 0, writeBytes(0))
+	for i := range 5 {
+		must(t, os.Remove(pathIn(p, fmt.Sprint("w/many/0-", i))))
+	}
+	mustResumeElsewhere(p, p, fork)
 }

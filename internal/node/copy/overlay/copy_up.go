@@ -29,7 +29,9 @@ func (c *Copy) copyUp(ctx context.Context, overlay mnt.Detached, rec Record) {
 	if len(files) == 0 {
 		return
 	}
-	free := int64(c.statfs(diskDir).Bavail)*blockSize - rec.Extra - upperdir.Slack(rec.Size)
+	disk := c.statfs(diskDir)
+	free := int64(disk.Bavail)*blockSize - rec.Extra - upperdir.Slack(rec.Size)
+	free = min(free, int64(disk.Ffree)*blockSize) // measure counts a block for each inode
 	if err := copyUpWithin(ctx, overlay, files, min(rec.Size/4, free/2)); err != nil {
 		c.copies.cfg.Log.Warn("copying up databases and hard links", "copy", c.name, "error", err)
 	}
