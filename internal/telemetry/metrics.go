@@ -135,7 +135,7 @@ func Metrics() []Info {
 		{volumeFreeInodes, gauge, "Number of free inodes of a shared volume. Absent if the filesystem reports none.", []string{"volume"}},
 		{cowBudget, gauge, "Disk space that the node's writable copies may reserve: what they have, and what the disk can still give. Absent if copies are not enabled.", nil},
 		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked layers that they use.", nil},
-		{workspaceOperations, counter, "Total number of saves, restores and resumes of workspaces, by success or failure. A restore fills a new disk image. A resume needs none, because the node has kept the current copy.", []string{"operation", "result"}},
+		{workspaceOperations, counter, "Total number of saves, restores, updates and resumes of workspaces, by success or failure. A restore fills a new disk image, an update changes the files of one, and a resume finds it current.", []string{"operation", "result"}},
 		{workspaceOpens, counter, "Total number of mounts of workspaces with stored files, by what the node had of those: `copy`, `outdated_copy`, `packs` (of the workspace or its parent) or `nothing`.", []string{"found"}},
 		{workspaceUnsaved, gauge, "Time since a save found the oldest change to a workspace that is still not stored, or 0.", nil},
 		{workspaceFinalSaves, gauge, "Number of unmounted workspaces that the node has not saved and released yet. Removing the node would lose their changes.", nil},
@@ -339,7 +339,7 @@ func (r *Recorder) collect(emit emitFunc) {
 		emit(cowUsed, float64(u.Used))
 		emit(workspaceUnsaved, w.UnsavedSeconds)
 		emit(workspaceFinalSaves, float64(w.FinalSaves))
-		for operation, n := range map[string]nodeview.Results{"save": w.Saves, "restore": w.Restores, "resume": w.Resumes} {
+		for operation, n := range map[string]nodeview.Results{"save": w.Saves, "restore": w.Restores, "update": w.Updates, "resume": w.Resumes} {
 			emit(workspaceOperations, float64(n.Successes), operation, "success")
 			emit(workspaceOperations, float64(n.Failures), operation, "failure")
 		}

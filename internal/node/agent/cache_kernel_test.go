@@ -185,6 +185,15 @@ func moveAtRandom(t *testing.T, random *rand.Rand) {
 			}
 			p.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateReady })
 			mustHaveTree(p, "w", want)
+			if next.Workspace != m.Workspace {
+				changes.Root = p.VolumePath() + "/w"
+				for range 25 {
+					changes.Mutate()
+				}
+				mustResumeElsewhere(p, pods[random.IntN(len(pods))], next)
+				suspend(pods[0])
+				suspend(pods[1])
+			}
 		}
 	}
 	suspend(p)
@@ -220,7 +229,7 @@ func TestAPowerCutDuringOrAfterARestorePutsNoPartialFileIntoACheckpoint(t *testi
 			restartWithoutCaches(n)
 		}
 		if round%4 < 2 {
-			readsLeft.Store(2 + rand.Int64N(3))
+			readsLeft.Store(int64(2 + round/4%3))
 			p.Grant(m)
 			await.Until(t, "the cut", func() bool { p.Reconcile(); return len(isCut) > 0 })
 			<-isCut

@@ -70,6 +70,13 @@ func (c *PackCache) Directories() []Directory {
 	return slices.Collect(maps.Keys(c.dirs))
 }
 
+// Use reports whether the cache has anything of a directory, and then keeps that for longer.
+func (c *PackCache) Use(dir Directory) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.dirs[dir] != nil && c.useLocked(dir) != nil
+}
+
 // Retain deletes all that the cache has of a directory, except for these packs.
 func (c *PackCache) Retain(dir Directory, packs []pack.Pack) {
 	isListed := map[string]bool{}

@@ -25,9 +25,8 @@ type Ref struct {
 	Digest pack.Digest
 	// Head, unless it is nil, is used instead of reading the head of Series.
 	Head *records.Record
-	// PrefersCache lets reads of the checkpoints use the cache of Series, as those of base layers always do. They then
-	// find no damage of what that has.
-	PrefersCache bool
+	// CacheUse applies to the reads of checkpoints. Those of base layers prefer the cache of Series.
+	CacheUse pack.CacheUse
 }
 
 // ownSeries returns the series that contains the checkpoint.
@@ -127,7 +126,7 @@ func openRecords(ctx context.Context, ref Ref) (*Opened, error) {
 	if err != nil {
 		return nil, err
 	}
-	changes := &source{series: ref.ownSeries(), prefersCache: ref.PrefersCache, packs: record.Packs, number: record.Number}
+	changes := &source{series: ref.ownSeries(), cacheUse: ref.CacheUse, packs: record.Packs, number: record.Number}
 	changes.packsOf = func(r records.Record) []pack.Pack { return r.Packs }
 	o := &Opened{Record: record, Head: head, changes: changes, heads: []records.Record{head}, closers: []func(){changes.close}}
 	if ref.Recovered != "" {
@@ -231,5 +230,5 @@ func layerSource(series records.Series, l records.Layer) *source {
 		}
 		return l.Packs
 	}
-	return &source{series: series, packs: l.Packs, packsOf: packsOf, prefersCache: true}
+	return &source{series: series, packs: l.Packs, packsOf: packsOf, cacheUse: pack.Prefer}
 }

@@ -142,7 +142,7 @@ func (w Writer) writeChanges(
 ) (checkpoint records.Checkpoint, added []pack.Pack, _ error) {
 	// Only the head says which packs the store has. A cached index says what one of those contains.
 	dir := w.Series.Packs()
-	dir.PrefersCache = true
+	dir.CacheUse = pack.Prefer
 	existing, err := pack.Open(ctx, dir, head.Packs)
 	if err != nil {
 		return records.Checkpoint{}, nil, fmt.Errorf("reading the packs' indexes: %w", err)

@@ -19,12 +19,11 @@ type source struct {
 	// followed is the last head that a failed read has looked at, or nil.
 	followed atomic.Pointer[records.Record]
 
-	mu     sync.Mutex // guards the fields below
-	packs  []pack.Pack
-	number int64        // of a record that lists packs, or 0
-	reader *pack.Reader // of packs, or nil before the next read
-	// prefersCache ends at the first damage, which may be that of a cached index.
-	prefersCache bool
+	mu       sync.Mutex // guards the fields below
+	packs    []pack.Pack
+	number   int64        // of a record that lists packs, or 0
+	reader   *pack.Reader // of packs, or nil before the next read
+	cacheUse pack.CacheUse
 }
 
 func (s *source) Get(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
@@ -62,7 +61,7 @@ func (s *source) open(ctx context.Context) (*pack.Reader, error) {
 	defer s.mu.Unlock()
 	if s.reader == nil {
 		dir := s.series.Packs()
-		dir.PrefersCache = s.prefersCache
+		dir.CacheUse = s.cacheUse
 		reader, err := pack.Open(ctx, dir, s.packs)
 		if err != nil {
 			return nil, fmt.Errorf("reading the packs' indexes: %w", err)
@@ -84,10 +83,10 @@ func (s *source) replace(ctx context.Context, failed *pack.Reader) (isReplaced b
 		return false, err
 	}
 	if !hasMoved {
-		if usedCache := s.prefersCache && s.series.Cache != nil; !usedCache {
+		if mayHaveOldIndex := s.cacheUse == pack.Prefer && s.series.Cache != nil; !mayHaveOldIndex {
 			return false, nil
 		}
-		s.prefersCache = false
+		s.cacheUse = pack.PreferChunks // the store's index may have been repaired
 	}
 	s.closeLocked()
 	return true, nil

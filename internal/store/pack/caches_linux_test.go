@@ -131,7 +131,7 @@ func TestAnnouncedChunksAreFetchedOnceWhateverRoomTheCacheHas(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 12)
 	stored := pack.TotalSize(packs)
 	for _, room := range []int64{0, stored / 2, 2 * stored} {
-		f.cache, f.prefersCache = newDirCache(t, room), true
+		f.cache, f.cacheUse = newDirCache(t, room), pack.Prefer
 		if calls, bytes := f.readAll(packs, chunks...); calls > 60 || bytes > 2*stored {
 			t.Errorf("with room for %d bytes, %d took %d calls for %d", room, stored, calls, bytes)
 		}
@@ -142,14 +142,14 @@ func TestAnnouncedChunksAreFetchedOnceWhateverRoomTheCacheHas(t *testing.T) {
 }
 
 func TestWhatWasWrittenIsNotFetchedUnlessTheReaderChecksTheStorage(t *testing.T) {
-	f := &fixture{TB: t, cache: newDirCache(t, 1<<30), prefersCache: true}
+	f := &fixture{TB: t, cache: newDirCache(t, 1<<30), cacheUse: pack.Prefer}
 	data := noise(1, 100_000)
 	packs := f.write(pack.WriterOptions{}, data)
 	check(t, f.memory.Delete(t.Context(), packs[0].Name))
 	if calls, _ := f.readAll(packs, data); calls != 0 {
 		t.Errorf("the reader made %d calls", calls)
 	}
-	if f.prefersCache = false; f.countDamaged(f.open(packs...), data) != 1 {
+	if f.cacheUse = pack.Refresh; f.countDamaged(f.open(packs...), data) != 1 {
 		t.Error("the cache has hidden the loss of a pack")
 	}
 }
@@ -157,7 +157,7 @@ func TestWhatWasWrittenIsNotFetchedUnlessTheReaderChecksTheStorage(t *testing.T)
 func TestADamagedCacheHealsItself(t *testing.T) {
 	f, packs, chunks := newScatteredPacks(t, 4)
 	cache := newDirCache(t, 1<<40)
-	f.cache, f.prefersCache = cache, true
+	f.cache, f.cacheUse = cache, pack.Prefer
 	f.readAll(packs, chunks...)
 	for seed := range uint64(12) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -187,7 +187,7 @@ func TestAPacksNameLeadsNowhereOnTheNode(t *testing.T) {
 	p.Name = "../outside"
 	parent := t.TempDir()
 	cache := newDirCache(t, 1<<20)
-	cache.dir, f.cache = filepath.Join(parent, "packs"), cache
+	cache.dir, f.cache, f.cacheUse = filepath.Join(parent, "packs"), cache, pack.Prefer
 	check(t, os.Mkdir(cache.dir, 0o700))
 	f.readAll([]pack.Pack{p}, text(1, 9))
 	if files, _ := os.ReadDir(parent); len(files) != 1 {

@@ -22,6 +22,20 @@ type DiskCache interface {
 	Reserve(name string, bytes int64) bool
 }
 
+// CacheUse is how a Reader uses a DiskCache. Each value includes the previous one.
+type CacheUse int
+
+const (
+	// Bypass neither reads nor writes it, so that a check of damaged packs overwrites no intact chunk.
+	Bypass CacheUse = iota
+	// Refresh adds all that is fetched.
+	Refresh
+	// PreferChunks fetches only the indexes, and the chunks that the cache lacks. Damage in the storage can go unnoticed.
+	PreferChunks
+	// Prefer fetches only what the cache lacks.
+	Prefer
+)
+
 const (
 	// maxOpenFiles limits the descriptors of one Reader.
 	maxOpenFiles = 32
@@ -146,7 +160,7 @@ func (c *localPacks) close() {
 // readIndex fills index, if the Reader may take it from the cache, and that has it intact. It also learns which of the
 // pack's chunks are there.
 func (c *localPacks) readIndex(p *openPack, index []byte) (isFilled bool) {
-	if !c.dir.PrefersCache {
+	if c.dir.CacheUse < PreferChunks {
 		return false
 	}
 	file := c.dir.openCached(p.Name, 0)
@@ -156,15 +170,12 @@ func (c *localPacks) readIndex(p *openPack, index []byte) (isFilled bool) {
 	defer file.Close()
 	// What is beyond the end of the file stays zero.
 	rest := make([]byte, sha256.Size+p.Chunks)
-	_, _ = file.ReadAt(index, p.indexOffset())
 	_, _ = file.ReadAt(rest, p.Size)
-	if sha256.Sum256(index) != [sha256.Size]byte(rest) {
-		return false
-	}
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.byPack[p] = &localPack{pack: p, marks: rest[sha256.Size:]}
-	return true
+	c.mu.Unlock()
+	_, _ = file.ReadAt(index, p.indexOffset())
+	return c.dir.CacheUse == Prefer && sha256.Sum256(index) == [sha256.Size]byte(rest)
 }
 
 // fileWith returns the file that has the chunk of an entry, or nil.

@@ -44,10 +44,9 @@ type Dir struct {
 	// Tables is where a Reader or a Writer keeps what it knows of each chunk, and a Reader without a Cache what
 	// it fetches ahead.
 	Tables table.Space
-	// Cache, unless it is nil, gets all that is read or written.
-	Cache DiskCache
-	// PrefersCache lets a Reader use what the Cache had before. Its results then say nothing about damage in the storage.
-	PrefersCache bool
+	// Cache, unless it is nil, gets all that a Writer writes. CacheUse says what a Reader does with it.
+	Cache    DiskCache
+	CacheUse CacheUse
 }
 
 // file returns the name of a pack in the storage.

@@ -47,7 +47,7 @@ type fixture struct {
 	hook             storagetest.Hook
 	tables           table.Space
 	cache            pack.DiskCache
-	prefersCache     bool
+	cacheUse         pack.CacheUse
 	names            int
 	reads, readBytes atomic.Int64
 }
@@ -70,7 +70,7 @@ func (f *fixture) dir() pack.Dir {
 		}
 		return perform()
 	})
-	return pack.Dir{Storage: countingStorage{intercepted, f}, Path: ".", Tables: f.tables, Cache: f.cache, PrefersCache: f.prefersCache}
+	return pack.Dir{Storage: countingStorage{intercepted, f}, Path: ".", Tables: f.tables, Cache: f.cache, CacheUse: f.cacheUse}
 }
 
 func (f *fixture) writer(o pack.WriterOptions) *pack.Writer {

@@ -2,6 +2,7 @@ package pack
 
 import (
 	"context"
+	"slices"
 	"sort"
 	"sync"
 
@@ -26,7 +27,8 @@ const (
 
 var (
 	sharedFetchSlots = sync.OnceValue(func() *semaphore.Weighted { return semaphore.NewWeighted(maxFetches) })
-	sharedBuffers    = sync.OnceValue(func() *sync.Pool { return &sync.Pool{New: func() any { return new([]byte) }} })
+	// Most chunks are far smaller than a span.
+	spanBuffers, chunkBuffers = sync.OnceValue(newBufferPool), sync.OnceValue(newBufferPool)
 )
 
 // ListFunc calls want with the digests of chunks, in any order.
@@ -65,6 +67,7 @@ type readAhead struct {
 	cancel context.CancelFunc
 	packs  []openPack
 	local  *localPacks
+	urgent sync.Mutex // is held during fetchNow, which thus takes one buffer at most
 
 	mu    sync.Mutex // guards the fields below, and those of each span that say so
 	plans []packPlan // in the order of packs
@@ -148,7 +151,7 @@ func (a *readAhead) spanOf(number int, e entry) *span {
 	s := spans[i]
 	if !s.isRead {
 		s.isRead = true
-		go a.fetch(s) // without a slot, so that a Reader whose storage hangs blocks no other
+		go a.fetchNow(s)
 		a.startLocked(number, i)
 	}
 	return s
@@ -173,6 +176,13 @@ func (a *readAhead) startLocked(number, first int) {
 	}
 }
 
+// fetchNow needs no slot, so that a Reader whose storage hangs blocks no other.
+func (a *readAhead) fetchNow(s *span) {
+	a.urgent.Lock()
+	defer a.urgent.Unlock()
+	a.fetch(s)
+}
+
 func (a *readAhead) fetchInTurn(s *span) {
 	if err := sharedFetchSlots().Acquire(a.ctx, 1); err == nil {
 		defer sharedFetchSlots().Release(1)
@@ -186,22 +196,21 @@ func (a *readAhead) fetch(s *span) {
 		if a.local.reserve(s.pack, s.end-s.start) == nil {
 			return
 		}
-		buffer := takeBuffer(s.end - s.start)
-		data, err := a.local.dir.readRange(a.ctx, s.pack.Name, s.start, *buffer)
+		buffer := takeBuffer(spanBuffers(), max(s.end-s.start, maxSpan))
+		data, err := a.local.dir.readRange(a.ctx, s.pack.Name, s.start, (*buffer)[:s.end-s.start])
 		if err != nil {
 			return // an abandoned call may still write to the buffer
 		}
 		a.local.write(s.pack, s.start, data)
-		sharedBuffers().Put(buffer)
+		spanBuffers().Put(buffer)
 	})
 }
 
-// takeBuffer returns a buffer of that length, which the caller may put back into sharedBuffers.
-func takeBuffer(length int64) *[]byte {
-	buffer, _ := sharedBuffers().Get().(*[]byte)
-	if int64(cap(*buffer)) < length {
-		*buffer = make([]byte, length, max(length, maxSpan))
-	}
-	*buffer = (*buffer)[:length]
+func newBufferPool() *sync.Pool { return &sync.Pool{New: func() any { return new([]byte) }} }
+
+// takeBuffer returns a buffer with at least that capacity.
+func takeBuffer(pool *sync.Pool, capacity int64) *[]byte {
+	buffer, _ := pool.Get().(*[]byte)
+	*buffer = slices.Grow((*buffer)[:0], int(capacity))
 	return buffer
 }

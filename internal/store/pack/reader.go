@@ -61,6 +61,9 @@ func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
 	if len(packs) > maxPacks || countChunks(packs) > MaxChunks {
 		return nil, fmt.Errorf("%w: the record lists more than %d packs or %d chunks", ErrDamaged, maxPacks, MaxChunks)
 	}
+	if dir.CacheUse == Bypass {
+		dir.Cache = nil
+	}
 	r := &Reader{dir: dir, byName: map[string]int{}, seed: maphash.MakeSeed(), local: newLocalPacks(dir)}
 	r.cache.readRange = r.readWindow
 	for _, p := range packs {
@@ -122,10 +125,7 @@ func (r *Reader) readIndex(ctx context.Context, p *openPack) error {
 		return context.Cause(ctx)
 	}
 	size := p.Chunks * Overhead
-	var trees int64
-	if r.dir.Cache != nil {
-		trees = p.likelyTreeBytes()
-	}
+	var trees int64 // the bytes before the index
 	var tail []byte
 	err := p.index.all.Fill(p.index.start, int(size), func(index []byte) (err error) {
 		if r.local.readIndex(p, index) {
@@ -133,7 +133,8 @@ func (r *Reader) readIndex(ctx context.Context, p *openPack) error {
 			return nil
 		}
 		buffer := index
-		if trees > 0 {
+		if r.dir.Cache != nil && !r.local.has(p, int(p.Chunks)-1) {
+			trees = p.likelyTreeBytes()
 			buffer = make([]byte, trees+size)
 		}
 		tail, err = r.dir.readRange(ctx, p.Name, p.indexOffset()-trees, buffer)
@@ -217,8 +218,8 @@ func (r *Reader) Has(d Digest) bool {
 // Get implements Source. It tries every copy of the chunk. If a pack has been deleted since Open, its chunks are
 // ErrDamaged, so the caller must find out whether a newer record has dropped it.
 func (r *Reader) Get(ctx context.Context, d Digest, buf []byte) ([]byte, error) {
-	scratch := takeBuffer(0)
-	defer sharedBuffers().Put(scratch)
+	scratch := takeBuffer(chunkBuffers(), 0)
+	defer chunkBuffers().Put(scratch)
 	c, err := r.find(ctx, d, buf, scratch)
 	return c.plain, err
 }

@@ -150,8 +150,8 @@ func (w *Writer) Copy(ctx context.Context, from *Reader, d Digest) error {
 	if w.err != nil || w.hasLocked(d) {
 		return w.err
 	}
-	stored := takeBuffer(0)
-	defer sharedBuffers().Put(stored)
+	stored := takeBuffer(chunkBuffers(), 0)
+	defer chunkBuffers().Put(stored)
 	c, err := from.find(ctx, d, w.scratch, stored)
 	if err != nil {
 		return err

@@ -37,11 +37,12 @@ func (c *Copy) Prepare(ctx context.Context, r Request, rec Record) (*Draft, erro
 		return nil, err
 	}
 	d := &Draft{copy: c, lower: lower}
+	var kept KeptImage
 	if !c.copies.images.isInUse(ctx, rec) {
-		d.version = c.copies.images.take(c.directory, rec)
+		kept = c.copies.images.take(c.directory, rec)
 	}
-	if d.version != "" {
-		err = d.adoptImage(ctx)
+	if kept.Exists() {
+		err = d.adoptImage(ctx, kept)
 	} else {
 		err = d.replaceImage(ctx)
 	}
@@ -53,11 +54,13 @@ func (c *Copy) Prepare(ctx context.Context, r Request, rec Record) (*Draft, erro
 }
 
 // adoptImage gives a kept image its space back, and mounts it. It replaces one that is damaged.
-func (d *Draft) adoptImage(ctx context.Context) error {
+func (d *Draft) adoptImage(ctx context.Context, kept KeptImage) error {
 	c := d.copy
 	if err := c.fillHoles(); err != nil {
+		c.copies.images.add(c.directory, kept)
 		return err
 	}
+	d.version = kept.Version
 	err := c.mountDisk(ctx)
 	if err == nil {
 		var upper *beneath.Dir

@@ -174,14 +174,14 @@ func (k *keptImages) isInUse(ctx context.Context, rec Record) bool {
 	})
 }
 
-// take moves the kept image of rec's workspace to a new copy, and returns its version, or "" if there is no suitable one.
+// take moves the kept image of rec's workspace to a new copy, and returns it, or the zero value if there is no suitable one.
 // One that does not fit stays until a restore has succeeded, because the store may have lost some of its files.
-func (k *keptImages) take(to directory, rec Record) (version string) {
+func (k *keptImages) take(to directory, rec Record) KeptImage {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	i := slices.IndexFunc(k.entries, func(image KeptImage) bool { return image.Fits(rec) })
 	if i < 0 {
-		return ""
+		return KeptImage{}
 	}
 	defer k.removeLocked(i)
 	image := k.entries[i]
@@ -189,12 +189,12 @@ func (k *keptImages) take(to directory, rec Record) (version string) {
 	// No power cut may bring the entry back once its image has changed.
 	err := ignoreMissing(os.Remove(filepath.Join(dir, keptFile)))
 	if err != nil || !k.isIntact(image) || syncPaths(dir) != nil {
-		return ""
+		return KeptImage{}
 	}
 	if err := moveImage(dir, to.path); err != nil {
-		return ""
+		return KeptImage{}
 	}
-	return image.Version
+	return image
 }
 
 func (k *keptImages) removeLocked(i int) {

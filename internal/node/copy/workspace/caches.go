@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"slices"
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
@@ -14,7 +15,8 @@ import (
 )
 
 // cacheCheckInterval limits how long a kept image or a cached pack outlasts a purge or a drop of history.
-const cacheCheckInterval = time.Hour
+// A check that has failed is repeated sooner.
+const cacheCheckInterval, cacheRetryInterval = time.Hour, 5 * time.Minute
 
 // keptCheckpoint returns the digest of the checkpoint in the kept image that a copy with the record rec can use, or "".
 func (m *Manager) keptCheckpoint(rec overlay.Record) string {
@@ -28,17 +30,25 @@ func (m *Manager) keptCheckpoint(rec overlay.Record) string {
 
 // runCacheChecks makes these checks at once, and new ones at each interval, until ctx is canceled.
 func (m *Manager) runCacheChecks(ctx context.Context, checks []func(context.Context) error) {
-	for ; ; checks = m.listCacheChecks() {
-		for _, check := range checks {
-			err := panics.CatchAndLog(m.cfg.Log, func() error { return check(ctx) })
-			if err != nil && ctx.Err() == nil {
-				m.cfg.Log.Warn("checking whether cached data has been purged", "error", err)
-			}
+	succeeds := func(check func(context.Context) error) bool {
+		err := panics.CatchAndLog(m.cfg.Log, func() error { return check(ctx) })
+		if err != nil && ctx.Err() == nil {
+			m.cfg.Log.Warn("checking whether cached data has been purged", "error", err)
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-m.host.Clock.After(cacheCheckInterval):
+		return err == nil
+	}
+	for ; ; checks = m.listCacheChecks() {
+		for left := cacheCheckInterval; left > 0; {
+			delay := left
+			if checks = slices.DeleteFunc(checks, succeeds); len(checks) > 0 {
+				delay = cacheRetryInterval
+			}
+			left -= delay
+			select {
+			case <-ctx.Done():
+				return
+			case <-m.host.Clock.After(delay):
+			}
 		}
 	}
 }

@@ -139,6 +139,7 @@ func (m *Manager) open(ctx context.Context, c Copy, r Request) (err error) {
 	if err != nil {
 		return err
 	}
+	w.imageVersion = ""
 	if err := c.MarkUnsaved(); err != nil {
 		return err
 	}
@@ -201,12 +202,13 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	if r.OpenLowerAt != nil {
 		r.OpenLower = r.OpenLowerAt(&offer.Head)
 	}
-	hadPacks := offer.IsCached()
+	hadPacks := offer.UseCached()
 	draft, err := w.copy.Prepare(ctx, r.Request, rec)
 	if err != nil {
 		return nil, err
 	}
 	defer draft.Close()
+	w.imageVersion = draft.Version() // after a failure, the node keeps the image again
 
 	head, err := offer.Lock(ctx, w.copy.Record().Base)
 	if err != nil {

@@ -7,10 +7,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 )
 
+// partlyUpdated is the version of a kept image that equals no checkpoint.
+const partlyUpdated = "partly updated"
+
 // fill gives a new copy the offered checkpoint, and mounts it.
 func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) (err error) {
 	m, wanted := w.manager, offer.Checkpoint().Digest
 	if wanted != "" && wanted == draft.Version() {
+		w.imageVersion = "" // an image that cannot be mounted must not return
 		err = draft.Mount(ctx)
 		m.count(&m.counts.Resumes, err)
 		return err
@@ -21,6 +25,7 @@ func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) 
 	}
 	defer endTurn()
 	if wanted == "" {
+		w.imageVersion = ""
 		err = draft.Initialize(ctx)
 		m.count(&m.counts.Restores, err)
 		return err
@@ -28,7 +33,12 @@ func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) 
 	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })
 	content := offer.Content(w.reportProgress(grant.Progress{Restoring: true}))
 	defer content.Close()
-	if err := w.restore(ctx, draft, content, draft.Version() != ""); err != nil {
+	err = w.restore(ctx, draft, content, draft.Version() != "")
+	w.imageVersion = ""
+	if err != nil && draft.Version() != "" { // it may have the only intact files, and the next update completes it
+		w.imageVersion = partlyUpdated
+	}
+	if err != nil {
 		return err
 	}
 	return draft.Mount(ctx)
@@ -41,6 +51,7 @@ func (w *workspace) restore(ctx context.Context, draft Draft, content *stored.Co
 	if holdsCheckpoint {
 		err := draft.Update(ctx, content.Write)
 		if err == nil || ctx.Err() != nil || stored.IsOfStore(err) {
+			m.count(&m.counts.Updates, err)
 			return err
 		}
 		m.cfg.Log.Info("restoring a workspace that cannot be updated in place", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)

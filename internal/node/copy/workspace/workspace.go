@@ -75,7 +75,8 @@ type workspace struct {
 
 	// The copy's lock guards the fields below.
 
-	// imageVersion is the digest of the final save, until the image has been offered to the node's cache.
+	// imageVersion is the digest of the final save, or the version that a failed open leaves, until
+	// the image has been offered to the node's cache.
 	imageVersion string
 	// content is the checkpoint that the copy equals while Rewinding, or the zero value if that is not known.
 	content grant.Checkpoint

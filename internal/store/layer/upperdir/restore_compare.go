@@ -17,10 +17,8 @@ import (
 
 // differences receives the results of restorer.compare, in the order of their keys.
 type differences struct {
-	// equal gets an entry of the disk that can stay, and its position in the tree.
-	equal func(onDisk *format.Entry, number uint64) error
-	// extra gets an entry of the disk that cannot, and missing one of the tree that must be created.
-	extra, missing format.Sink
+	// equal gets an entry of the disk that can stay, extra one that cannot, and missing one of the tree that must be created.
+	equal, extra, missing format.Sink
 }
 
 // compare walks the directory and the tree together. Only the index vouches for the content of a file on the disk.
@@ -29,9 +27,8 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 	if r.OnDamage != nil {
 		wanted = r.tree.Scan(ctx, "")
 	}
-	var next uint64 // the position of the next wanted entry
 	reportMissingBefore := func(key string) error {
-		for ; wanted.Peek() != nil && wanted.Peek().Key < key; next++ {
+		for wanted.Peek() != nil && wanted.Peek().Key < key {
 			if err := report.missing(wanted.Pop()); err != nil {
 				return err
 			}
@@ -55,8 +52,7 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 			return report.extra(onDisk)
 		}
 		wanted.Pop()
-		next++
-		return report.equal(onDisk, next-1)
+		return report.equal(onDisk)
 	})
 	if err == nil {
 		err = reportMissingBefore(format.Nowhere) // nowhere sorts after every key
@@ -68,8 +64,6 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 // any case. The further names of a file never stay, because linking them again is cheap, and right for any change of links.
 func (r *restorer) canStay(onDisk, wanted *format.Entry) bool {
 	switch {
-	case r.OnDamage != nil: // the next walk may lose other entries, and then has other positions
-		return onDisk.Key == ""
 	case onDisk.IsDir(), onDisk.Is(format.TypeWhiteout):
 		return wanted.Is(onDisk.Mode & format.TypeMask)
 	case onDisk.Change == format.Changed, onDisk.Repeated, wanted.Repeated:
@@ -85,13 +79,13 @@ func (r *restorer) canStay(onDisk, wanted *format.Entry) bool {
 
 // removeDiffering removes the entries that cannot stay, and announces the chunks of the missing ones to their source.
 func (r *restorer) removeDiffering(ctx context.Context, chunks pack.Source) error {
-	r.kept = table.NewDense[bool](r.stack.Tables)
+	r.kept = table.NewMap[pack.Digest, struct{}](r.stack.Tables)
 	return pack.Prefetch(ctx, chunks, func(want func(pack.Digest)) error {
 		const maxOverestimate = 8 // of format.DiskUsage
 		room := sizeOfFilesystem(r.stack)
 		return r.compare(ctx, differences{
-			equal: func(onDisk *format.Entry, number uint64) error {
-				r.kept.Set(number, true)
+			equal: func(onDisk *format.Entry) error {
+				r.kept.Set(pack.Sum([]byte(onDisk.Key)), struct{}{})
 				return format.PathError("update", onDisk.Key, r.keep(onDisk))
 			},
 			extra: func(onDisk *format.Entry) error {
@@ -186,7 +180,7 @@ func (r *restorer) eachChanging(ctx context.Context, present *format.Reader, vis
 		}
 	}
 	err := r.compare(ctx, differences{
-		equal:   func(*format.Entry, uint64) error { return nil },
+		equal:   func(*format.Entry) error { return nil },
 		missing: visit,
 		extra: func(onDisk *format.Entry) error {
 			if skipUntil(onDisk.Key); !saved.NextIs(onDisk.Key) {

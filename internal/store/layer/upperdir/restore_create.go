@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
@@ -58,10 +59,8 @@ func (r *restorer) addAll(ctx context.Context, entries *format.Stream) (err erro
 		ctx = r.files.start(ctx)
 		defer func() { err = r.files.wait(ctx, err) }()
 	}
-	var number uint64
 	return entries.Each(func(e *format.Entry) error {
-		number++
-		if r.kept.Get(number) {
+		if r.kept.Has(pack.Sum([]byte(e.Key))) {
 			e.Change = format.Unchanged
 		}
 		return r.add(ctx, e)
@@ -75,8 +74,8 @@ type restorer struct {
 	stack Stack
 	tree  *format.Reader
 	owner format.OwnerMap
-	// kept is true for the entries that the directory has already, by their positions in the tree.
-	kept  *table.Dense[bool]
+	// kept has the digests of the keys of the entries that the directory has already.
+	kept  *table.Map[pack.Digest, struct{}]
 	files fileWriters
 	// hasLeftOut is true once OnDamage has been called.
 	hasLeftOut bool

@@ -42,15 +42,15 @@ func (s *Store) checkCached(ctx context.Context, dir store.Directory) error {
 	return nil
 }
 
-// trimCache deletes the cached packs of a workspace that its head no longer lists.
+// trimCache deletes the cached packs of a workspace that its head no longer lists. A running save would lose its new ones.
 func (s *Store) trimCache(w Writer, head records.Record) {
 	s.dirs.Cache().Retain(w.directory(), head.AllPacks())
 }
 
-// IsCached reports whether the node has cached packs of the workspace, or of its parent if it is a fork.
-func (h Head) IsCached() bool {
-	return slices.ContainsFunc(h.store.dirs.Cache().Directories(), func(dir store.Directory) bool {
-		isOfWorkspace := dir.ID == h.writer.Workspace.ID || dir.ID == h.record.Object.Parent.ID
-		return isOfWorkspace && dir.Namespace == h.writer.Pod.Namespace
-	})
+// UseCached reports whether the node has cached packs of the workspace or of its parent, and keeps those for longer. The
+// forks of one parent would otherwise displace it.
+func (h Head) UseCached() bool {
+	cache := h.store.dirs.Cache()
+	hasParent := cache.Use(store.Directory{Namespace: h.writer.Pod.Namespace, ID: h.record.Object.Parent.ID})
+	return cache.Use(h.writer.directory()) || hasParent
 }

@@ -20,7 +20,8 @@ type Content struct {
 	checkpoint grant.Checkpoint
 	options    upperdir.RestoreOptions
 	// offer is nil for a rewind.
-	offer *Offer
+	offer    *Offer
+	cacheUse pack.CacheUse
 
 	opened *checkpoints.Opened // nil until the first read
 }
@@ -30,14 +31,14 @@ type Content struct {
 // damaged.
 func (h Head) Content(of grant.Checkpoint, progress func(read, total int64)) *Content {
 	options := upperdir.RestoreOptions{Owner: h.writer.Owner, SetID: true, Progress: progress}
-	return &Content{head: h, checkpoint: of, options: options}
+	return &Content{head: h, checkpoint: of, options: options, cacheUse: pack.Refresh}
 }
 
 // Content returns the offered checkpoint. If its restore meets damage that the user has not accepted, it records that in the
 // store, and fails with a *grant.Refusal.
 func (o *Offer) Content(progress func(read, total int64)) *Content {
 	c := o.Head.Content(o.Checkpoint(), progress)
-	c.offer = o
+	c.offer, c.cacheUse = o, pack.Prefer
 	if o.skipsDamage {
 		c.options.OnDamage = func(string) {}
 	}
@@ -51,7 +52,7 @@ func (c *Content) Checkpoint() grant.Checkpoint { return c.checkpoint }
 func (c *Content) open(ctx context.Context) (tree layer.Tree, err error) {
 	if c.opened == nil {
 		ref := c.head.ref(0)
-		ref.PrefersCache = c.offer != nil
+		ref.CacheUse = c.cacheUse
 		if c.opened, err = checkpoints.OpenChanges(ctx, ref); err != nil {
 			return tree, err
 		}

@@ -39,12 +39,13 @@ type SaveOptions struct {
 	Progress func(written, total int64)
 }
 
-// Head reads the workspace's newest record.
+// Head reads the workspace's newest record, and deletes the cached packs that this no longer lists.
 func (s *Store) Head(ctx context.Context, w Writer) (*Head, error) {
 	record, err := s.readHead(ctx, w)
 	if err != nil {
 		return nil, err
 	}
+	s.trimCache(w, record)
 	return &Head{store: s, writer: w, record: record}, nil
 }
 

@@ -95,7 +95,6 @@ func (s *Store) readHead(ctx context.Context, w Writer) (records.Record, error) 
 	if err != nil {
 		return records.Record{}, err
 	}
-	s.trimCache(w, newest)
 	return newest, s.checkIdentity(newest, w)
 }
 
