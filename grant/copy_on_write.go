@@ -95,8 +95,8 @@ func (e entry) cleanHistory(m *Mount) (problem string) {
 	return ""
 }
 
-// DefaultSaveInterval is the default of Mount.SaveInterval.
-const DefaultSaveInterval = 5 * time.Minute
+// DefaultSaveInterval is the default of Mount.SaveInterval. After a slow save, a node waits for up to five minutes instead.
+const DefaultSaveInterval = time.Minute
 
 func (m Mount) encodedSaveInterval() string {
 	if m.SaveInterval == 0 {

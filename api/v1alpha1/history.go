@@ -37,7 +37,8 @@ type History struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	Budget *resource.Quantity `json:"budget,omitempty"`
-	// keepLast is how many of the newest checkpoints are kept. Defaults to 100.
+	// keepLast is how many of the newest checkpoints are kept. Those of automatic saves are dropped first. Defaults to
+	// 100.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=200

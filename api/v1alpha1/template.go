@@ -72,7 +72,7 @@ type WorkspaceTemplate struct {
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
 	// saveIntervalSeconds is the time between automatic saves while the workspace is mounted. A new workspace defaults
-	// to 300.
+	// to 60, or up to 300 after a slow save.
 	//
 	// +kubebuilder:validation:Minimum=5
 	// +kubebuilder:validation:Maximum=2147483647

@@ -240,7 +240,8 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// saveIntervalSeconds is the time between saves while the workspace is mounted and has changes. Defaults to 300.
+	// saveIntervalSeconds is the time between saves while the workspace is mounted and has changes. Defaults to 60, or
+	// up to 300 after a slow save.
 	//
 	// +kubebuilder:validation:Minimum=5
 	// +kubebuilder:validation:Maximum=2147483647

@@ -87,13 +87,8 @@ func (m Mount) Owner() grant.Owner { return m.owner }
 // Kind returns m's kind.
 func (m Mount) Kind() grant.Kind { return m.identity.Kind }
 
-// WorkspaceSettings returns the save interval and the takeover of a workspace, or zero values.
-func (m Mount) WorkspaceSettings() (time.Duration, string) {
-	if m.identity.Workspace == "" {
-		return 0, ""
-	}
-	return cmp.Or(m.saveInterval, grant.DefaultSaveInterval), m.takeover
-}
+// WorkspaceSettings returns grant.Mount.SaveInterval and grant.Mount.Takeover.
+func (m Mount) WorkspaceSettings() (time.Duration, string) { return m.saveInterval, m.takeover }
 
 // MinRecord returns grant.Mount.MinRecord.
 func (m Mount) MinRecord() int64 { return m.minRecord }
@@ -183,12 +178,13 @@ func (p Plan) UsesCopy(key CopyKey) bool {
 	return key != CopyKey{} && slices.ContainsFunc(p.Mounts, func(m Mount) bool { return m.CopyKey() == key })
 }
 
-// SaveInterval returns the time between the saves of a workspace, or 0 if the plan does not mount it.
-func (p Plan) SaveInterval(workspace string) (interval time.Duration) {
-	if i := slices.IndexFunc(p.Mounts, func(m Mount) bool { return m.identity.Workspace == workspace }); i >= 0 {
-		interval, _ = p.Mounts[i].WorkspaceSettings()
+// SaveInterval returns the grant.Mount.SaveInterval of a workspace, if the plan mounts it.
+func (p Plan) SaveInterval(workspace string) (_ time.Duration, isMounted bool) {
+	i := slices.IndexFunc(p.Mounts, func(m Mount) bool { return m.identity.Workspace == workspace })
+	if i < 0 {
+		return 0, false
 	}
-	return interval
+	return p.Mounts[i].saveInterval, true
 }
 
 // Build applies the policy to a decoded set.

@@ -56,6 +56,27 @@ func (w *workspace) wantKept(all ...records.Checkpoint) {
 // scaledMiB stands for a mebibyte in the stories of a workspace of 64Mi. All limits on bytes are shares of the size.
 func scaledMiB() int { return soak.Size(64<<10, 1<<20) }
 
+func TestAutomaticCheckpointsAreDroppedFirstForTheBudget(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 20
+	w := newWorkspace(t).withLimits(size, 0)
+	var requested []records.Checkpoint
+	for i := range 12 {
+		requested = append(requested, w.save(capture(t, files{"data": noise(fmt.Sprint("requested", i), size/4)})).Newest())
+	}
+	for i := range 12 {
+		state := capture(t, files{"data": noise(fmt.Sprint(i), size/2)})
+		_, err := w.writer.Save(t.Context(), w.head(), checkpoints.SaveOptions{Automatic: true}, w.write(state))
+		check(t, err)
+	}
+	check(t, w.tryPrune())
+	if w.head().Dropped.Count == 0 {
+		t.Error("all checkpoints have fitted")
+	}
+	w.wantKept(requested...)
+	w.wantIntact()
+}
+
 //soak:also workspaces
 func TestTheCheckpointBeforeADeletionSurvivesThreeRegenerations(t *testing.T) {
 	t.Parallel()

@@ -66,7 +66,7 @@ var ErrNeedsMount = errors.New("the workspace has no checkpoint yet, and the sto
 func SaveReleased(ctx context.Context, series records.Series, note string) (records.Record, error) {
 	head, err := updateReleased(ctx, series, func(r *records.Record) error {
 		if r.Newest().Exists() {
-			return r.AddNote(note)
+			return r.MarkRequested(note)
 		}
 		base, isStored := storedBase(*r)
 		switch {

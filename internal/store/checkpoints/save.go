@@ -19,11 +19,13 @@ type SaveOptions struct {
 	Final bool
 	// Note is that of the new checkpoint. If it differs from the newest one's, an unchanged tree adds a checkpoint too.
 	Note string
+	// Automatic is that of the new checkpoint.
+	Automatic bool
 }
 
 // WriteFunc stores a tree, and describes it. It may assume that the sink contains all chunks of the tree whose root is parent,
 // unless that is zero. It returns a zero Root if nothing has changed since parent. [Writer.Save] sets Number, SavedAt,
-// Added and Note.
+// Added, Note and Automatic.
 type WriteFunc func(to pack.Sink, parent pack.Digest) (records.Checkpoint, error)
 
 // Parent returns the root with which the writer of head may compare its copy. That is zero if there is no checkpoint, or
@@ -43,16 +45,16 @@ func Parent(head records.Record) pack.Digest {
 // drops none, because any user can fill it. After an error, the save may have been committed all the same. Errors:
 // ErrNotLocked, pack.ErrLimit, storage.ErrFull, those of write and of [Writer.Update].
 func (w Writer) Save(ctx context.Context, head records.Record, o SaveOptions, write WriteFunc) (records.Record, error) {
-	write = withNote(write, o.Note)
+	write = withOptions(write, o)
 	return w.withinBound(ctx, head, o.Final, func(head records.Record, capacity int64) (records.Record, error) {
 		return w.save(ctx, head, capacity, write)
 	})
 }
 
-func withNote(write WriteFunc, note string) WriteFunc {
+func withOptions(write WriteFunc, o SaveOptions) WriteFunc {
 	return func(to pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
 		checkpoint, err := write(to, parent)
-		checkpoint.Note = note
+		checkpoint.Note, checkpoint.Automatic = o.Note, o.Automatic
 		return checkpoint, err
 	}
 }

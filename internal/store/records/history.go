@@ -31,7 +31,7 @@ const recentCheckpoints = 10
 
 // Keep is how many checkpoints a workspace keeps if it has room. The zero value means the defaults.
 type Keep struct {
-	// Last counts the newest checkpoints.
+	// Last counts the newest checkpoints. The automatic ones get the places that the requested ones leave.
 	Last int `json:"last"`
 	// Hourly and Daily count the last hours and days, in UTC, that have a checkpoint. The newest of each is kept.
 	Hourly int `json:"hourly"`
@@ -51,22 +51,19 @@ func (k Keep) Effective() Keep {
 }
 
 // WorthKeeping returns the checkpoints that the series keeps if it has room, the most valuable first: the newest, the
-// target of a pending rewind, the pinned ones, the state before the last rewind, the recent ones, the daily ones, the
-// hourly ones, and the rest of Keep.Last.
+// target of a pending rewind, the pinned ones, the state before the last rewind, and the rest of the history.
 func (r Record) WorthKeeping() []Checkpoint {
-	keep := r.Keep.Effective()
+	if len(r.Checkpoints) == 0 {
+		return nil
+	}
 	newestFirst := slices.Clone(r.Checkpoints)
 	slices.Reverse(newestFirst)
-	last := newestFirst[:min(keep.Last, len(newestFirst))]
 	byValue := slices.Concat(
-		last[:min(1, len(last))],
+		newestFirst[:1],
 		firstOf(newestFirst, r.IsRewindTarget),
 		r.Pinned(),
 		firstOf(newestFirst, Checkpoint.UndoesRewind),
-		last[:min(recentCheckpoints, len(last))],
-		onePerPeriod(newestFirst, 24*time.Hour, keep.Daily),
-		onePerPeriod(newestFirst, time.Hour, keep.Hourly),
-		last,
+		r.history(newestFirst),
 	)
 	seen := map[int64]bool{}
 	return slices.DeleteFunc(byValue, func(c Checkpoint) bool {
@@ -74,6 +71,41 @@ func (r Record) WorthKeeping() []Checkpoint {
 		seen[c.Number] = true
 		return isRepeated
 	})
+}
+
+// history returns the checkpoints that Keep selects, with repetitions: the recent ones, the daily ones, the hourly ones,
+// and the rest of Keep.Last. All requested ones precede the automatic ones.
+func (r Record) history(newestFirst []Checkpoint) []Checkpoint {
+	keep := r.Keep.Effective()
+	last := slices.Concat(newestFirst[:1], requestedFirst(newestFirst[1:]))
+	last = last[:min(keep.Last, len(last))]
+	if r.Damage.Exists() { // a prune must find the newest intact one first, whoever has saved it
+		last = r.Only(last)
+		slices.Reverse(last)
+	}
+	byValue := slices.Concat(
+		last[:min(recentCheckpoints, len(last))],
+		onePerPeriod(newestFirst, 24*time.Hour, keep.Daily),
+		onePerPeriod(newestFirst, time.Hour, keep.Hourly),
+		last,
+	)
+	if r.Damage.Exists() {
+		return byValue
+	}
+	return requestedFirst(byValue)
+}
+
+// requestedFirst returns the checkpoints in the same order, but with the automatic ones at the end.
+func requestedFirst(checkpoints []Checkpoint) []Checkpoint {
+	var requested, automatic []Checkpoint
+	for _, c := range checkpoints {
+		if c.Automatic {
+			automatic = append(automatic, c)
+		} else {
+			requested = append(requested, c)
+		}
+	}
+	return append(requested, automatic...)
 }
 
 // firstOf returns the first checkpoint that matches, or none.
@@ -118,10 +150,29 @@ func (r *Record) AddCheckpoint(c Checkpoint) {
 	c.Note = cleanNote(c.Note)
 	c.Omitted = lastBytes(c.Omitted, maxOmitted) // it ends with the reason
 	r.Checkpoints = append(slices.Clone(r.Checkpoints), c)
-	for i, older := range r.Checkpoints {
-		r.Checkpoints[i].UndoSaves = max(older.UndoSaves-1, 0)
+	if !c.Automatic {
+		r.countRequestedSave()
 	}
 	r.Checkpoints = r.Only(r.WorthKeeping())
+}
+
+// countRequestedSave shortens the window for undoing a rewind. r must not share its Checkpoints.
+func (r *Record) countRequestedSave() {
+	for i, c := range r.Checkpoints {
+		r.Checkpoints[i].UndoSaves = max(c.UndoSaves-1, 0)
+	}
+}
+
+// MarkRequested is a requested save that has found no changes. It adds a checkpoint for a new note. Otherwise the newest
+// one is the save's result, and is no longer automatic. Errors: those of AddNote.
+func (r *Record) MarkRequested(note string) error {
+	if r.NeedsNote(note) || !r.Newest().Automatic {
+		return r.AddNote(note)
+	}
+	r.Checkpoints = slices.Clone(r.Checkpoints)
+	r.Checkpoints[len(r.Checkpoints)-1].Automatic = false
+	r.countRequestedSave()
+	return nil
 }
 
 // ReportDropped adds checkpoints that were dropped for space to r.Dropped.

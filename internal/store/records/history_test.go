@@ -3,6 +3,7 @@ package records_test
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -68,6 +69,56 @@ func TestTheRecentCheckpointsAreWorthMostAndThenTheDailyAndHourlyOnes(t *testing
 	t.Parallel()
 	r := savedEvery(20*time.Minute, 72+18, records.Keep{Last: 14, Hourly: 6, Daily: 2})
 	wantNumbers(t, r.WorthKeeping(), 90, 89, 88, 87, 86, 85, 84, 83, 82, 81, 72, 78, 75, 80, 79, 77)
+}
+
+func saveAutomatically(r *records.Record, at time.Time) records.Checkpoint {
+	r.AddCheckpoint(records.Checkpoint{Root: pack.Sum(fmt.Append(nil, r.Number)), SavedAt: at, Automatic: true})
+	r.Number++
+	return r.Newest()
+}
+
+func TestAutomaticCheckpointsNeverDisplaceRequestedOnes(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(50) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		r := records.Record{Keep: records.Keep{Last: 2 + random.IntN(60), Hourly: random.IntN(5), Daily: random.IntN(3)}}
+		var requested []int64
+		share := random.Float64()
+		for i := range 300 {
+			at := midnight().Add(time.Duration(i) * 7 * time.Minute)
+			if random.Float64() < share {
+				requested = append(requested, saveAt(&r, at).Number)
+			} else if newest := saveAutomatically(&r, at); random.IntN(10) == 0 {
+				check(t, r.MarkRequested(""))
+				requested = append(requested, newest.Number)
+			}
+		}
+		for _, number := range requested[max(0, len(requested)-r.Keep.Last+1):] {
+			if c, err := r.Find(number, pack.Digest{}); err != nil || c.Automatic {
+				t.Fatalf("seed %d: the requested checkpoint %d is %+v, %v", seed, number, c, err)
+			}
+		}
+		byValue := r.WorthKeeping()
+		firstAutomatic := slices.IndexFunc(byValue[1:], func(c records.Checkpoint) bool { return c.Automatic })
+		isRequested := func(c records.Checkpoint) bool { return !c.Automatic }
+		if byValue[0] != r.Newest() || firstAutomatic >= 0 && slices.ContainsFunc(byValue[1+firstAutomatic:], isRequested) {
+			t.Fatalf("seed %d: the order is %+v", seed, byValue)
+		}
+		if count := len(byValue); count < r.Keep.Last || count > r.Keep.Last+r.Keep.Hourly+r.Keep.Daily {
+			t.Fatalf("seed %d: %+v keeps %d checkpoints", seed, r.Keep, count)
+		}
+	}
+}
+
+func TestAfterDamageTheNewestCheckpointsAreWorthMostWhoeverSavedThem(t *testing.T) {
+	t.Parallel()
+	r := savedEvery(time.Second, 2, records.Keep{})
+	for range 3 {
+		saveAutomatically(&r, midnight())
+	}
+	wantNumbers(t, r.WorthKeeping(), 5, 2, 1, 4, 3)
+	r.Damage.FoundAt = midnight()
+	wantNumbers(t, r.WorthKeeping(), 5, 4, 3, 2, 1)
 }
 
 func TestAPauseThinsNothing(t *testing.T) {
@@ -139,7 +190,7 @@ func TestACheckpointThatIsNotKeptNamesTheNearestOnes(t *testing.T) {
 	}
 }
 
-func TestARewindCanBeUndoneForAHundredSavesWhateverIsKept(t *testing.T) {
+func TestARewindCanBeUndoneForAHundredRequestedSavesWhateverIsKept(t *testing.T) {
 	t.Parallel()
 	r := savedEvery(time.Second, 3, records.Keep{})
 	target := r.Checkpoints[0]
@@ -157,11 +208,12 @@ func TestARewindCanBeUndoneForAHundredSavesWhateverIsKept(t *testing.T) {
 	}
 	check(t, r.FailRewind(2, "Busy", "a later request fails"))
 	for range 99 {
+		saveAutomatically(&r, midnight())
 		saveAt(&r, midnight())
 	}
-	wantNumbers(t, r.Checkpoints, 4, 104)
+	wantNumbers(t, r.Checkpoints, 4, 203)
 	saveAt(&r, midnight())
-	wantNumbers(t, r.Checkpoints, 105)
+	wantNumbers(t, r.Checkpoints, 204)
 }
 
 func TestARequestEndsOnceAndIsNeverRepeated(t *testing.T) {

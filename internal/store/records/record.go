@@ -205,7 +205,9 @@ type Checkpoint struct {
 	// same name, so PromotedFromID is the ID of its directory.
 	PromotedFrom   string `json:"promoted_from,omitempty"`
 	PromotedFromID string `json:"promoted_from_id,omitempty"`
-	// UndoSaves is for how many more saves it is kept as the state before the last rewind.
+	// Automatic is true if only a periodic save has asked for this state. It is dropped before the requested ones.
+	Automatic bool `json:"automatic,omitempty"`
+	// UndoSaves is for how many more requested saves it is kept as the state before the last rewind.
 	UndoSaves int `json:"undo_saves,omitempty"`
 }
 

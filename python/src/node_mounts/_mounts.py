@@ -294,7 +294,7 @@ class Workspace(_Sized):
     username: str | None = None
     """The user name for `token`. Defaults to "x-access-token"."""
     save_interval: timedelta | None = None
-    """The time between automatic saves while the workspace is mounted. Defaults to five minutes."""
+    """The time between automatic saves while the workspace is mounted. Defaults to one minute."""
     keep_last: int | None = None
     """How many of the newest checkpoints are kept, from 1 to 200.
 

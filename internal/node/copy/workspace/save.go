@@ -109,7 +109,10 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	switch {
 	case unchanged && headErr == nil:
 		w.markSaved()
-		return w.addNote(ctx, head, note)
+		if kind == periodicSave {
+			return head.Checkpoint(), nil
+		}
+		return w.markRequested(ctx, head, note)
 	case unchanged && parentIsCertain && kind == periodicSave:
 		return grant.Checkpoint{}, nil
 	}
@@ -123,7 +126,10 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	if w.isStillFull(ctx, changed) {
 		return grant.Checkpoint{}, storage.ErrFull
 	}
-	o := stored.SaveOptions{Changes: changed, ReadOnly: kind == finalSave, Note: note, Progress: w.reportProgress(grant.Progress{})}
+	o := stored.SaveOptions{
+		Changes: changed, ReadOnly: kind == finalSave, Note: note, Automatic: kind == periodicSave,
+		Progress: w.reportProgress(grant.Progress{}),
+	}
 	checkpoint, err := w.commit(ctx, head, layers, o)
 	w.lastFull = fullStore{}
 	if errors.Is(err, storage.ErrFull) {
@@ -162,12 +168,16 @@ func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}
-	return w.noteSave(head), nil
+	checkpoint := w.noteSave(head)
+	if o.Automatic {
+		return checkpoint, nil
+	}
+	return w.markRequested(ctx, head, o.Note) // the files may have turned out equal to an automatic checkpoint
 }
 
-// addNote gives the unchanged content of head a checkpoint with the note, if it needs one, and returns the newest.
-func (w *workspace) addNote(ctx context.Context, head *stored.Head, note string) (grant.Checkpoint, error) {
-	next, err := head.AddNote(ctx, note)
+// markRequested ends a requested save whose content is the newest checkpoint of head, and returns its result.
+func (w *workspace) markRequested(ctx context.Context, head *stored.Head, note string) (grant.Checkpoint, error) {
+	next, err := head.MarkRequested(ctx, note)
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}

@@ -1,6 +1,7 @@
 package workspace
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -13,6 +14,9 @@ const (
 	checkInterval = 30 * time.Second
 	// The delay before the retry of a failed step doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = time.Second, 30 * time.Second
+	// With the default interval, a workspace spends at most a twentieth of the time saving, unless it would then wait for
+	// longer than maxDefaultInterval.
+	intervalPerSaveTime, maxDefaultInterval = 20, 5 * time.Minute
 )
 
 // startSaver starts the goroutine that takes the workspace from Open to Released. It ends there, or when the agent stops.
@@ -24,8 +28,9 @@ func (w *workspace) startSaver(lastSave time.Time) {
 
 func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 	clock := w.manager.host.Clock
+	var saveTime time.Duration // of the last periodic save that has succeeded
 	untilSave := func() time.Duration {
-		return max(lastSave.Add(w.currentInterval()).Sub(clock.Now()), w.untilNextPause())
+		return max(lastSave.Add(w.intervalAfter(saveTime)).Sub(clock.Now()), w.untilNextPause())
 	}
 	var backoff time.Duration  // 0 unless the last step has failed
 	var urgent []chan struct{} // the requests that the next successful save fulfills
@@ -58,6 +63,7 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		case due, mayRetry:
 			task = savePeriodically
 		}
+		began := clock.Now()
 		err := panics.CatchAndLog(w.manager.cfg.Log, func() error { return w.step(ctx, task) })
 		if err != nil {
 			backoff = min(max(minBackoff, 2*backoff), maxBackoff)
@@ -66,16 +72,19 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		backoff = 0
 		if due {
 			lastSave = clock.Now()
+			saveTime = lastSave.Sub(began)
 			closeAll(urgent)
 			urgent = nil
 		}
 	}
 }
 
-func (w *workspace) currentInterval() time.Duration {
+// intervalAfter returns the time from the end of a save that took saveTime to the start of the next one.
+func (w *workspace) intervalAfter(saveTime time.Duration) time.Duration {
+	byDefault := min(max(grant.DefaultSaveInterval, intervalPerSaveTime*saveTime), maxDefaultInterval)
 	w.manager.mu.Lock()
 	defer w.manager.mu.Unlock()
-	return w.interval
+	return cmp.Or(w.interval, byDefault)
 }
 
 // sleep returns after d, or earlier if the saver is woken or ctx is canceled.

@@ -1,7 +1,6 @@
 package workspace
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -38,7 +37,7 @@ type workspace struct {
 	key      plan.CopyKey
 	granted  bool
 	inUse    bool
-	interval time.Duration
+	interval time.Duration // 0 for the default
 
 	// parent is the digest of the last checkpoint that is known to be committed, or "".
 	parent string
@@ -122,7 +121,9 @@ func (w *workspace) retain(r overlay.Retention) {
 	}
 	w.inUse = slices.Contains(r.InUse, key.Workspace)
 	if r.Desired != nil {
-		w.interval = cmp.Or(r.Desired.SaveInterval(key.Workspace), w.interval)
+		if interval, isMounted := r.Desired.SaveInterval(key.Workspace); isMounted {
+			w.interval = interval
+		}
 	}
 	w.followPodLocked()
 }

@@ -36,6 +36,8 @@ type SaveOptions struct {
 	// ReadOnly is true if nothing can write to the copy. The save then needs no freeze, and no space on the node.
 	ReadOnly bool
 	Note     string
+	// Automatic is true for a periodic save.
+	Automatic bool
 	Progress func(written, total int64)
 }
 
@@ -118,13 +120,14 @@ func (h Head) Save(ctx context.Context, from Layers, o SaveOptions) (_ *Head, er
 	return &h, err
 }
 
-// AddNote commits a checkpoint with the newest one's content and this note, unless the note is "" or that one has it
-// already. Its errors are those of Save.
-func (h Head) AddNote(ctx context.Context, note string) (*Head, error) {
-	if h.isRecovered || !h.record.NeedsNote(note) { // recovered changes keep only one checkpoint
+// MarkRequested makes the newest checkpoint the result of a requested save with this note, which may be "". That takes a
+// commit only if the note is new, or if the checkpoint is automatic. Its errors are those of Save.
+func (h Head) MarkRequested(ctx context.Context, note string) (*Head, error) {
+	needsCommit := h.record.NeedsNote(note) || h.record.Newest().Automatic
+	if h.isRecovered || !needsCommit { // recovered changes keep only one checkpoint
 		return &h, nil
 	}
-	return h.store.update(ctx, h.writer, func(r *records.Record) error { return r.AddNote(note) })
+	return h.store.update(ctx, h.writer, func(r *records.Record) error { return r.MarkRequested(note) })
 }
 
 // Prune drops old checkpoints and frees their space, if that is due, and returns the new head. It may be canceled
@@ -139,7 +142,8 @@ func (h Head) Prune(ctx context.Context) (_ *Head, err error) {
 
 // save commits a checkpoint to the series of h.record, whose lock the writer to holds.
 func (h Head) save(ctx context.Context, to checkpoints.Writer, from Layers, o SaveOptions) (records.Record, error) {
-	saved, err := to.Save(ctx, h.record, checkpoints.SaveOptions{Final: o.ReadOnly, Note: o.Note}, func(sink pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
+	options := checkpoints.SaveOptions{Final: o.ReadOnly, Note: o.Note, Automatic: o.Automatic}
+	saved, err := to.Save(ctx, h.record, options, func(sink pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
 		return h.write(ctx, sink, parent, from, o)
 	})
 	switch {
