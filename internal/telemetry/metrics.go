@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // Metric names are API: alerts depend on them.
@@ -46,6 +47,8 @@ const (
 
 	workspaceOperations = prefix + "workspace_operations_total"
 	workspaceOpens      = prefix + "workspace_opens_total"
+	workspaceDuration   = prefix + "workspace_duration_seconds"
+	workspacePhases     = prefix + "workspace_phase_seconds_total"
 	workspaceUnsaved    = prefix + "workspace_unsaved_seconds"
 	workspaceFinalSaves = prefix + "workspace_final_saves"
 
@@ -137,6 +140,8 @@ func Metrics() []Info {
 		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked layers that they use.", nil},
 		{workspaceOperations, counter, "Total number of saves, restores, updates and resumes of workspaces, by success or failure. A restore fills a new disk image, an update changes the files of one, and a resume finds it current.", []string{"operation", "result"}},
 		{workspaceOpens, counter, "Total number of mounts of workspaces with stored files, by what the node had of those: `copy`, `outdated_copy`, `packs` (of the workspace or its parent) or `nothing`.", []string{"found"}},
+		{workspaceDuration, histogram, "Time that the node takes for a successful `mount`, `save`, `release`, `rewind` or `promotion` of a workspace. A release includes the final save.", []string{"operation"}},
+		{workspacePhases, counter, "Total time of those operations, by phase.", []string{"operation", "phase"}},
 		{workspaceUnsaved, gauge, "Time since a save found the oldest change to a workspace that is still not stored, or 0.", nil},
 		{workspaceFinalSaves, gauge, "Number of unmounted workspaces that the node has not saved and released yet. Removing the node would lose their changes.", nil},
 		{bridges, gauge, "Number of mounted bridges (users' local folders).", nil},
@@ -168,6 +173,8 @@ type Recorder struct {
 	failed                                  map[grant.Code]prometheus.Counter
 	durations                               map[grant.Kind]prometheus.Observer
 	mountsByKind                            map[grant.Kind]prometheus.Gauge
+	workspaceDurations                      *prometheus.HistogramVec
+	workspacePhases                         *prometheus.CounterVec
 
 	mu      sync.Mutex // guards sources; not held while they are called
 	sources sources
@@ -205,6 +212,12 @@ func NewRecorder(version, kernel string) *Recorder {
 		label := cmp.Or(string(k.Kind), plainKind)
 		r.mountsByKind[k.Kind] = byKind.WithLabelValues(label)
 		r.durations[k.Kind] = durations.WithLabelValues(label)
+	}
+	r.workspaceDurations = r.histogram(workspaceDuration, []float64{0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300})
+	r.workspacePhases = r.counter(workspacePhases)
+	for _, o := range timing.Operations() {
+		r.workspaceDurations.WithLabelValues(string(o))
+		r.workspacePhases.WithLabelValues(string(o), string(timing.Queue))
 	}
 	r.sources.panics = func() (uint64, error) { return 0, nil }
 	r.sources.copyOnWrite = func() *nodeview.CopyOnWrite { return nil }
@@ -263,6 +276,15 @@ func (r *Recorder) SetHeld(n int) { r.held.Set(float64(n)) }
 
 // Ready records the time from first seeing a grant annotation to reporting all its mounts ready.
 func (r *Recorder) Ready(took time.Duration) { r.ready.Observe(math.Max(0, took.Seconds())) }
+
+// ObserveWorkspace records an operation on a workspace.
+func (r *Recorder) ObserveWorkspace(result timing.Result) {
+	operation := string(result.Operation)
+	r.workspaceDurations.WithLabelValues(operation).Observe(result.Took().Seconds())
+	for _, step := range result.Steps {
+		r.workspacePhases.WithLabelValues(operation, string(step.Phase)).Add(step.Took.Seconds())
+	}
+}
 
 // KernelRelease returns the running kernel's release, or "unknown" if it cannot be read.
 func KernelRelease() string {

@@ -63,14 +63,18 @@ func discoverTargets(p *corev1.Pod, portName string) (targets []fields) {
 	return targets
 }
 
-// fillDashboard causes a failure, a holder, a copy-on-write mount and a Workspace.
+// fillDashboard causes a failure, a holder, a copy-on-write mount and the mount of a Workspace.
 func (w *world) fillDashboard(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	startRegistries(t)
 	pushTools(t, "tools", "1.0")
 	w.grant(t, p, home("ada"), dataset("missing"))
-	w.mustGrant(t, p, home("ada"), imageMount(publicRegistryHost+"/tools:v1", "tools", grant.CopyOnWrite))
 	w.apply(t, fmt.Sprintf("{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: idle, namespace: %s}, spec: {size: 64Mi}}", runtimes))
+	user := guideUser{w: w}
+	user.kubectl(t, "", "wait", "--for=condition=Ready", "workspace/idle")
+	id := user.kubectl(t, "", "get", "workspace/idle", "-o", "jsonpath={.status.storeID}")
+	w.mustGrant(t, p, home("ada"), grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Workspace: "idle@" + id})
+	w.mustGrant(t, p, home("ada"), imageMount(publicRegistryHost+"/tools:v1", "tools", grant.CopyOnWrite))
 }
 
 // dashboard is the chart's Grafana dashboard with a Prometheus as its data source.

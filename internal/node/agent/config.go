@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // Errors that an API returns.
@@ -67,6 +68,7 @@ type Metrics interface {
 	Released()
 	Leaked()
 	Ready(took time.Duration)
+	ObserveWorkspace(timing.Result)
 	SetPods(n int)
 	SetMounts(byKind map[grant.Kind]int)
 	SetLeaked(n int)

@@ -67,6 +67,7 @@ func (a *Agent) Start(ctx context.Context) (uids []string, err error) {
 		return delivery.Host{
 			Lifetime: a.jobs.lifetime, Clock: a.cfg.Clock, Enqueue: a.cfg.API.Enqueue, ReportDataLoss: a.reportDataLoss, ReportWarning: a.reportWarning,
 			Node: a.cfg.Policy.Node, AuditLog: a.cfg.AuditLog, RestartSplices: a.cfg.Processes.RestartSplices,
+			ObserveWorkspace: a.cfg.Metrics.ObserveWorkspace,
 			Clone: func(ctx context.Context, uid, target string, flags mnt.Flags) (mnt.Detached, error) {
 				return a.trees.Tree(uid).Clone(ctx, target, flags)
 			},

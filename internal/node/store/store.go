@@ -71,7 +71,7 @@ func (d NodeDisk) Cache() *PackCache { return d.Packs }
 
 // series returns the records of a directory in a storage, which is that of the Pod's namespace.
 func (d NodeDisk) series(namespace storage.Storage, pod plan.Ref, id string) records.Series {
-	return records.Series{Storage: namespace, Dir: id, Tables: d.Space, Cache: d.Packs.Of(pod.Namespace)}
+	return records.Series{Storage: counted{namespace}, Dir: id, Tables: d.Space, Cache: d.Packs.Of(pod.Namespace)}
 }
 
 // BelongsTo reports whether a record is one of the object that a Pod's grant names. A policy allows a name, so an ID

@@ -12,7 +12,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
+	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 	"github.com/datalayer/node-mounts/internal/turn"
 )
 
@@ -35,6 +37,8 @@ type Host struct {
 	// Enqueue requests a reconcile of a Pod, after the Status of one of its workspaces has changed or its copy is gone.
 	// It must not block.
 	Enqueue func(podUID string)
+	// Observe gets each operation that has succeeded.
+	Observe func(timing.Result)
 }
 
 // Manager holds the workspaces that have a copy on this node. It is safe for concurrent use.
@@ -110,6 +114,13 @@ func (m *Manager) Retain(podUID string, r overlay.Retention) {
 			w.retain(r)
 		}
 	}
+}
+
+// observe logs the operation of ctx, which has succeeded, and adds it to the metrics.
+func (m *Manager) observe(ctx context.Context, pod plan.Ref, workspace string) {
+	result := timing.End(ctx)
+	m.cfg.Log.Info("timing a workspace", "pod", pod, "workspace", workspace, "", result)
+	m.host.Observe(result)
 }
 
 // count adds the result of an operation to one of m.counts. A canceled operation is not counted.

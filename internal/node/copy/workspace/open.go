@@ -9,6 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // Request asks for the mount of a workspace, which Key.Workspace names.
@@ -30,8 +31,12 @@ var errStartAgain = errors.New("the earlier copy has been released")
 //
 // The caller must cancel ctx before it calls Retain without the request's key.
 func (m *Manager) Mount(ctx context.Context, r Request) (overlay.Mount, error) {
+	ctx = timing.Start(ctx, timing.Mount)
 	for {
 		mount, err := m.tryMount(ctx, r)
+		if err == nil {
+			m.observe(ctx, r.Pod, r.Key.Workspace)
+		}
 		if !errors.Is(err, errStartAgain) {
 			return mount, err
 		}
@@ -71,6 +76,7 @@ func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error
 	if err != nil {
 		return overlay.Mount{}, err
 	}
+	timing.Enter(ctx, timing.Attach)
 	return c.Bind(ctx, r.Request)
 }
 
@@ -117,6 +123,7 @@ func (w *workspace) remount(ctx context.Context, r Request) error {
 			return explainOpen(w.workspaceName(), headErr)
 		}
 	}
+	timing.Enter(ctx, timing.Attach)
 	return w.copy.Remount(ctx, r.Request)
 }
 
@@ -185,6 +192,7 @@ func (w *workspace) followPod() {
 func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.Record) (*stored.Head, error) {
 	m, name := w.manager, rec.Workspace().Name
 	options := stored.OpenOptions{Takeover: r.Takeover, MinRecord: r.MinRecord, Kept: m.keptCheckpoint(rec)}
+	timing.Enter(ctx, timing.Head)
 	offer, err := m.cfg.Store.Offer(ctx, w.writerOf(rec), options)
 	if err != nil {
 		return nil, explainOpen(name, err)
@@ -202,6 +210,7 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	if r.OpenLowerAt != nil {
 		r.OpenLower = r.OpenLowerAt(&offer.Head)
 	}
+	timing.Enter(ctx, timing.Prepare)
 	hadPacks := offer.UseCached()
 	draft, err := w.copy.Prepare(ctx, r.Request, rec)
 	if err != nil {
@@ -210,6 +219,7 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	defer draft.Close()
 	w.imageVersion = draft.Version() // after a failure, the node keeps the image again
 
+	timing.Enter(ctx, timing.Commit)
 	head, err := offer.Lock(ctx, w.copy.Record().Base)
 	if err != nil {
 		return nil, explainOpen(name, err)

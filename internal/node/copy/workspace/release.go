@@ -8,14 +8,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // finish takes a workspace that the Pod no longer uses to Released, as far as it gets. It requires the workspace's turn.
 func (w *workspace) finish(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(timing.Start(ctx, timing.Release))
 	defer cancel()
 	w.setInterrupt(cancel)
 	err := w.finalizeAndRelease(ctx)
+	if err == nil && w.currentState() == Released {
+		w.observe(ctx)
+	}
 	return w.report(ctx, err)
 }
 
@@ -88,6 +92,7 @@ func (w *workspace) discard() {
 
 // release takes a workspace from Releasing to Released. Each step can be repeated. It requires the copy's lock.
 func (w *workspace) release(ctx context.Context) error {
+	timing.Enter(ctx, timing.Detach)
 	// With the marker, the next agent would take the copy for one that still holds the lock.
 	if err := w.copy.ClearUnsaved(); err != nil {
 		return err
@@ -97,6 +102,7 @@ func (w *workspace) release(ctx context.Context) error {
 		w.copy.KeepImage(ctx, w.imageVersion)
 		w.imageVersion = ""
 	}
+	timing.Enter(ctx, timing.Commit)
 	err := w.manager.cfg.Store.Release(ctx, w.writer())
 	switch {
 	case err == nil:
@@ -107,6 +113,7 @@ func (w *workspace) release(ctx context.Context) error {
 	default:
 		return err
 	}
+	timing.Enter(ctx, timing.Detach)
 	// The record goes last, because it is what makes the next agent repeat the release.
 	err = w.copy.Remove(context.WithoutCancel(ctx))
 	if !w.copy.Record().Exists() { // package overlay deletes any remains

@@ -5,6 +5,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // partlyUpdated is the version of a kept image that equals no checkpoint.
@@ -13,6 +14,7 @@ const partlyUpdated = "partly updated"
 // fill gives a new copy the offered checkpoint, and mounts it.
 func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) (err error) {
 	m, wanted := w.manager, offer.Checkpoint().Digest
+	timing.Enter(ctx, timing.Attach)
 	if wanted != "" && wanted == draft.Version() {
 		w.imageVersion = "" // an image that cannot be mounted must not return
 		err = draft.Mount(ctx)
@@ -41,6 +43,7 @@ func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) 
 	if err != nil {
 		return err
 	}
+	timing.Enter(ctx, timing.Attach)
 	return draft.Mount(ctx)
 }
 
@@ -48,6 +51,7 @@ func (w *workspace) fill(ctx context.Context, draft Draft, offer *stored.Offer) 
 // differ. Otherwise, or if the image has no room for that or is damaged, it writes into a new one.
 func (w *workspace) restore(ctx context.Context, draft Draft, content *stored.Content, holdsCheckpoint bool) error {
 	m := w.manager
+	timing.Enter(ctx, timing.Restore)
 	if holdsCheckpoint {
 		err := draft.Update(ctx, content.Write)
 		if err == nil || ctx.Err() != nil || stored.IsOfStore(err) {

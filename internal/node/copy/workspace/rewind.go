@@ -12,6 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // rewindIfDue carries a pending rewind out, if the Pod no longer has the mount. It returns nil if the rewind has ended
@@ -20,6 +21,7 @@ func (w *workspace) rewindIfDue(ctx context.Context) error {
 	if !w.isRewindDue() {
 		return nil
 	}
+	timing.Reclassify(ctx, timing.Rewind)
 	endTurn, err := w.waitAheadOfPrunes(ctx)
 	if err != nil {
 		return err
@@ -87,6 +89,7 @@ func (w *workspace) saveAndVerify(ctx context.Context) error {
 	if head, err = w.prepareTarget(ctx, head); err != nil {
 		return err
 	}
+	timing.Enter(ctx, timing.Verify)
 	layers, err := w.copy.OpenForSave(ctx)
 	if err != nil {
 		return err
@@ -109,6 +112,10 @@ func (w *workspace) prepareTarget(ctx context.Context, head *stored.Head) (_ *st
 		return nil, err
 	}
 	defer endTurn()
+	if head.Record().Rewind.IsPromotion() {
+		timing.Reclassify(ctx, timing.Promotion)
+		timing.Enter(ctx, timing.Merge)
+	}
 	w.target, head, err = head.PrepareRewind(ctx, w.reportProgress(grant.Progress{Restoring: true}))
 	return head, err
 }
@@ -119,7 +126,7 @@ func (w *workspace) savePresent(ctx context.Context) error {
 		return err
 	}
 	defer layers.Close()
-	_, err = w.save(ctx, layers, finalSave, "")
+	_, err = w.save(ctx, layers, undoSave, "")
 	return err
 }
 
@@ -177,6 +184,7 @@ func (w *workspace) applyRewind(ctx context.Context, head *stored.Head) (*stored
 		w.failRewind(pending.Rewind, err)
 		return w.readHead(ctx)
 	}
+	timing.Enter(ctx, timing.Commit)
 	rewound, err := w.manager.cfg.Store.CompleteRewind(ctx, w.writer(), w.target)
 	switch {
 	case err == nil:

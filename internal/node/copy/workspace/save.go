@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // saveKind says why a copy is saved, and whether it can change meanwhile.
@@ -23,6 +24,8 @@ const (
 	requestedSave
 	// finalSave saves a read-only copy, and so needs no freeze. It also needs the store's confirmation.
 	finalSave
+	// undoSave is the same before a rewind. An automatic checkpoint serves for that, because the rewind keeps it.
+	undoSave
 )
 
 // Save saves the workspace whose copy has this ID, and returns its newest checkpoint, which has the note unless that is
@@ -32,6 +35,7 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 	if w == nil {
 		return grant.Checkpoint{}, refuse(grant.CodeSaveFailed, "the mount is not a workspace")
 	}
+	ctx = timing.Start(ctx, timing.Save)
 	endTurn, err := w.waitAheadOfPrunes(ctx)
 	if err != nil {
 		return grant.Checkpoint{}, err
@@ -60,7 +64,19 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 	if err := w.storeBase(ctx); err != nil {
 		return grant.Checkpoint{}, err
 	}
+	w.observe(ctx)
 	return checkpoint, nil
+}
+
+// savePeriodically is observed only if it has added a checkpoint. It requires the workspace's turn.
+func (w *workspace) savePeriodically(ctx context.Context) error {
+	ctx = timing.Start(ctx, timing.Save)
+	parent := w.currentParent()
+	_, err := w.saveWhileWritable(ctx, periodicSave, "")
+	if err == nil && w.currentParent() != parent {
+		w.observe(ctx)
+	}
+	return w.report(ctx, err)
 }
 
 // saveWhileWritable saves a copy that the Pod may be using. It holds the copy's lock only while it opens the layers, so
@@ -109,7 +125,7 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	switch {
 	case unchanged && headErr == nil:
 		w.markSaved()
-		if kind == periodicSave {
+		if kind == periodicSave || kind == undoSave {
 			return head.Checkpoint(), nil
 		}
 		return w.markRequested(ctx, head, note)
@@ -127,7 +143,7 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 		return grant.Checkpoint{}, storage.ErrFull
 	}
 	o := stored.SaveOptions{
-		Changes: changed, ReadOnly: kind == finalSave, Note: note, Automatic: kind == periodicSave,
+		Changes: changed, ReadOnly: kind == finalSave || kind == undoSave, Note: note, Automatic: kind == periodicSave,
 		Progress: w.reportProgress(grant.Progress{}),
 	}
 	checkpoint, err := w.commit(ctx, head, layers, o)
@@ -152,6 +168,7 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 		if compared && current == parent {
 			return changed, err
 		}
+		timing.Enter(ctx, timing.Compare)
 		compared = true
 		parent = current
 		changed, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
@@ -164,6 +181,7 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 
 // commit stores the changes on top of head.
 func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored.Layers, o stored.SaveOptions) (grant.Checkpoint, error) {
+	timing.Enter(ctx, timing.Capture)
 	head, err := head.Save(ctx, layers, o)
 	if err != nil {
 		return grant.Checkpoint{}, err
@@ -206,6 +224,7 @@ func (w *workspace) noteSave(head *stored.Head) grant.Checkpoint {
 // readHead returns the record on top of which the copy's next save goes. This is where a takeover and a
 // pending request are noticed.
 func (w *workspace) readHead(ctx context.Context) (_ *stored.Head, err error) {
+	timing.Enter(ctx, timing.Head)
 	w.scheduleRead(readInterval) // before the read, so that a NoticeRecord during it causes another
 	defer func() {
 		if err != nil && !errors.Is(err, records.ErrPurged) { // nothing follows a tombstone

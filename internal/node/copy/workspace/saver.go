@@ -131,8 +131,7 @@ func (w *workspace) step(ctx context.Context, whileOpen task) error {
 	}
 	w.commitFailedRewind(ctx)
 	if whileOpen != followStore || w.mustSaveAtOnce(ctx) {
-		_, err = w.saveWhileWritable(ctx, periodicSave, "")
-		err = w.report(ctx, err)
+		err = w.savePeriodically(ctx)
 	}
 	w.dropHistoryIfIdle(ctx) // also after a failed save, which may need the space
 	if err != nil || whileOpen == saveUrgently {

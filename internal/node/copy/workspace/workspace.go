@@ -128,6 +128,10 @@ func (w *workspace) retain(r overlay.Retention) {
 	w.followPodLocked()
 }
 
+func (w *workspace) observe(ctx context.Context) {
+	w.manager.observe(ctx, w.pod, w.currentKey().Workspace)
+}
+
 func (w *workspace) currentKey() plan.CopyKey {
 	w.manager.mu.Lock()
 	defer w.manager.mu.Unlock()

@@ -37,6 +37,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 	"github.com/datalayer/node-mounts/internal/store/table"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 const (
@@ -182,7 +183,11 @@ type node struct {
 	agent *agent
 	// saveBase is the function with which the node's next agent stores a Git base.
 	saveBase func(context.Context, overlay.Record, *records.Session) (int64, error)
+	// observed is the last operation that an agent has timed.
+	observed atomic.Pointer[timing.Result]
 }
+
+func (n *node) observe(result timing.Result) { n.observed.Store(&result) }
 
 // agent is one process of the agent.
 type agent struct {
@@ -268,6 +273,7 @@ func (n *node) start(held *pod) {
 	}
 	a.Start(a.lifetime, workspace.Host{
 		Node: "node", Clock: n.clock, AuditLog: slog.New(slog.DiscardHandler), Enqueue: func(string) { a.enqueued.Add(1) },
+		Observe: n.observe,
 	})
 	synctest.Wait()
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/copy/workspace"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // Source creates the mounts of a delivery. The agent calls it through Mounters.Mount.
@@ -158,6 +159,8 @@ type Host struct {
 	// Node is the node's name.
 	Node     string
 	AuditLog *slog.Logger
+	// ObserveWorkspace adds an operation on a workspace to the metrics.
+	ObserveWorkspace func(timing.Result)
 	// RestartSplices interrupts the Pod's splice(2) calls on a filesystem, which would block its freeze.
 	RestartSplices func(podUID string, dev mnt.Dev)
 	// ReportDataLoss reports that writes to a released mount were lost.

@@ -125,7 +125,9 @@ func (d *Overlay) Start(_ context.Context, h Host) {
 		return
 	}
 	d.copies.Start(h.RestartSplices)
-	d.workspaces.Start(h.Lifetime, workspace.Host{Node: h.Node, Clock: h.Clock, AuditLog: h.AuditLog, Enqueue: h.Enqueue})
+	d.workspaces.Start(h.Lifetime, workspace.Host{
+		Node: h.Node, Clock: h.Clock, AuditLog: h.AuditLog, Enqueue: h.Enqueue, Observe: h.ObserveWorkspace,
+	})
 }
 
 // baseKeys implements Materialize.Copies.

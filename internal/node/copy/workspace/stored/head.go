@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // Head is a newest record, on top of which a writer can commit the next one. No method changes it.
@@ -38,7 +39,7 @@ type SaveOptions struct {
 	Note     string
 	// Automatic is true for a periodic save.
 	Automatic bool
-	Progress func(written, total int64)
+	Progress  func(written, total int64)
 }
 
 // Head reads the workspace's newest record, and deletes the cached packs that this no longer lists.
@@ -144,6 +145,8 @@ func (h Head) Prune(ctx context.Context) (_ *Head, err error) {
 func (h Head) save(ctx context.Context, to checkpoints.Writer, from Layers, o SaveOptions) (records.Record, error) {
 	options := checkpoints.SaveOptions{Final: o.ReadOnly, Note: o.Note, Automatic: o.Automatic}
 	saved, err := to.Save(ctx, h.record, options, func(sink pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
+		timing.Enter(ctx, timing.Capture)
+		defer timing.Enter(ctx, timing.Commit)
 		return h.write(ctx, sink, parent, from, o)
 	})
 	switch {
