@@ -43,11 +43,15 @@ func newAuditedWorld(t *testing.T) (*world, string) {
 
 // auditAgent has the API server write down what the agent asks of it.
 func auditAgent(t *testing.T, o *node.Options, dir string) {
+	enableAuditLog(t, o, dir, `[{level: Metadata, users: ["`+agentUser+`"]}]`)
+}
+
+// enableAuditLog makes the API server write dir/log, with these rules of an audit policy.
+func enableAuditLog(t *testing.T, o *node.Options, dir, rules string) {
 	must(t, os.WriteFile(filepath.Join(dir, "policy.yaml"), []byte(`apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived, ResponseStarted]
-rules: [{level: Metadata, users: ["`+agentUser+`"]}]
-`), 0o644))
+rules: `+rules), 0o644))
 	const at = "/srv/audit"
 	o.BindMounts = map[string]string{at: dir}
 	o.APIServerFlags = []string{"--audit-policy-file=" + at + "/policy.yaml", "--audit-log-path=" + at + "/log", "--audit-log-mode=blocking"}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -47,6 +48,7 @@ type bucketTraffic struct{ Requests, Uploaded, Downloaded int64 }
 type callCosts struct {
 	Took                           []time.Duration
 	Requests, Uploaded, Downloaded []int64
+	Started                        []int64 // in Unix nanoseconds
 }
 
 func medianMB(bytes []int64) string { return fmt.Sprintf("%.2f", float64(median(bytes))/1e6) }
@@ -57,20 +59,89 @@ type sdkCosts struct {
 	Files, Bytes int64
 	Calls        struct {
 		Create, FirstSave, Checkpoint, Rewind, Terminate, Resume callCosts
-		FurtherFork, Diff, Promote                               callCosts
+		FurtherFork, Diff, Promote, Find                         callCosts
 		NoMounts, Plain, Volume                                  callCosts
 	}
+	// Commands has the start and the end of each command that the client has sent, in Unix nanoseconds.
+	Commands [][2]int64
 }
 
 // TestTheSDKsCallsAreMeasured is `make bench BENCH=SDK`. To add a call, measure it in testdata/sdk/call_costs.py, and give
 // it a field in sdkCosts and a row in the report.
 func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	r := newReport("agent-sandbox's SDK", "make bench BENCH=SDK")
-	var costs sdkCosts
-	newSDKWorld(t).measure(t, "call_costs.py", &costs)
+	var auditLog string
+	w := newSDKWorldWith(t, func(o *node.Options) { auditLog = auditRequests(t, o) })
+	w.prepareBenchmark(t)
+	var costs, tenfold, inGVisor sdkCosts
+	w.measure(t, "assistants", "call_costs.py --with-plain", &costs)
+	spans := slices.Concat(apiSpans(t, auditLog), phaseSpans(t, w.Node), bucketSpans(w.bucket), costs.commandSpans())
+	if !testing.Short() {
+		w.measure(t, "assistants", "call_costs.py --copies 10", &tenfold)
+		w.unmake(t, "SandboxWarmPool", "assistants")
+		w.startPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor)
+		w.measure(t, "assistants-in-gvisor", "call_costs.py", &inGVisor)
+	} else {
+		tenfold, inGVisor = costs, costs
+	}
 	costs.reportCalls(r)
-	costs.reportRatios(r)
+	reportTargets(r, costs, inGVisor, tenfold)
+	costs.reportPeers(r)
+	r.printf(`
+Each timeline shows the call with the median time, under runc. The columns are the start and the length in milliseconds.
+A bar joins what one component does without a pause: its requests to the API server, the node's phases, the bucket's
+requests, or the client's commands.
+`)
+	for _, call := range costs.turn() {
+		r.drawTimeline(call.name, call.costs, spans)
+	}
 	r.submit(t, "sdk", "")
+}
+
+func (c sdkCosts) commandSpans() (spans []span) {
+	for _, times := range c.Commands {
+		spans = append(spans, span{"sandbox", "command", time.Unix(0, times[0]), time.Unix(0, times[1])})
+	}
+	return spans
+}
+
+// turnCall is a call that a service makes in each turn. target is in units of a claim without mounts.
+type turnCall struct {
+	name   string
+	costs  callCosts
+	target float64
+}
+
+func (c sdkCosts) turn() []turnCall {
+	return []turnCall{
+		{"resume on the same node", c.Calls.Resume, 2},
+		{"checkpoint", c.Calls.Checkpoint, 1.5},
+		{"rewind", c.Calls.Rewind, 3},
+		{"promotion of a fork", c.Calls.Promote, 4},
+		{"terminate", c.Calls.Terminate, 3},
+	}
+}
+
+func reportTargets(r *report, runc, inGVisor, tenfold sdkCosts) {
+	r.printf(`
+The targets are multiples of a claim without mounts in the same pool, until its first command's output. The larger
+workspace has ten copies of the packages, and runs under runc.
+`)
+	r.table("Call", "Target", "runc", "gVisor", "ten times the files")
+	runs := []sdkCosts{runc, inGVisor, tenfold}
+	row := func(call, target string, cell func(sdkCosts) string) {
+		r.row(call, target, cell(runs[0]), cell(runs[1]), cell(runs[2]))
+	}
+	row("a claim without mounts", "", func(c sdkCosts) string { return spread(c.Calls.NoMounts.Took) })
+	for i, call := range runc.turn() {
+		row(call.name, fmt.Sprint(call.target), func(c sdkCosts) string {
+			took := median(c.turn()[i].costs.Took)
+			return fmt.Sprintf("%d (%.1f times)", took.Milliseconds(), float64(took)/float64(median(c.Calls.NoMounts.Took)))
+		})
+	}
+	row("`find` with a `stat` of each file", "", func(c sdkCosts) string { return spread(c.Calls.Find.Took) })
+	added := median(tenfold.Calls.Checkpoint.Took) - median(runc.Calls.Checkpoint.Took)
+	r.printf("\nTen times the files add %d ms to a checkpoint. The target is at most that `find`.\n", added.Milliseconds())
 }
 
 // wakeTimes is the output of testdata/sdk/wake_times.py.
@@ -86,7 +157,8 @@ func TestWakesAreMeasured(t *testing.T) {
 	second := w.addNode(t)
 	w.startPool(t, "assistants-elsewhere", selectNode(second.Node))
 	var times wakeTimes
-	w.measure(t, "wake_times.py", &times)
+	w.prepareBenchmark(t)
+	w.measure(t, "assistants", "wake_times.py", &times)
 	calls := times.Calls
 	r.printf(`
 From the call until the first command's output, on two nodes. The sandbox has a key, and a workspace with
@@ -117,16 +189,20 @@ All are medians; times are in milliseconds (minimum to maximum). The requests an
 	r.submit(t, "wake", "A workspace in a bucket, on two real nodes")
 }
 
-// measure starts the pools of the first node, runs a program of testdata/sdk, and decodes its output into result.
-func (w sdkWorld) measure(t *testing.T, program string, result any) {
+// prepareBenchmark starts the pools of the first node, and the server that the programs use.
+func (w *sdkWorld) prepareBenchmark(t *testing.T) {
 	t.Helper()
 	packages := assets.Path(t, "sdk-packages")
 	provision(t, w.Node)
 	guideUser{w: w.world}.kubectl(t, fmt.Sprintf(plainPool, selectNode(w.Node)), "apply", "-f", "-")
 	w.startPool(t, "assistants", selectNode(w.Node))
 	w.service.env = append(w.service.env, "BENCHMARK_URL="+w.serveBenchmark(t, packages), "SDK_PACKAGES="+packages)
+}
 
-	out := w.python(t, "assistants", program)
+// measure runs a program of testdata/sdk, and decodes its output into result.
+func (w sdkWorld) measure(t *testing.T, pool, program string, result any) {
+	t.Helper()
+	out := w.python(t, pool, program)
 	if err := json.Unmarshal([]byte(out), result); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -155,12 +231,12 @@ func (w sdkWorld) serveBenchmark(t *testing.T, packages string) string {
 func (c sdkCosts) reportCalls(r *report) {
 	r.printf(`
 One user, with the pool and the account of [the guide](../../docs/getting-started/quickstart.md), and a store in MinIO at %d ms per request.
-Each of %d turns gives a new workspace [real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB.
-Every later save follows a change of one line, and every file that comes back is verified. A call that returns a sandbox
+A new workspace gets [real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB.
+Each of %d turns then changes one line before each call, and every file that comes back is verified. A call that returns a sandbox
 mounts a key too, and is measured until the first command's output. Meanwhile the pool starts its next Pod on the same
 cores. The requests and bytes are the whole cluster's during the call.
 All are medians; times are in milliseconds (minimum to maximum).
-`, bucketLatency.Milliseconds(), len(c.Calls.Create.Took), c.Files, float64(c.Bytes)/1e6)
+`, bucketLatency.Milliseconds(), c.Files, float64(c.Bytes)/1e6, len(c.Calls.Checkpoint.Took))
 	r.table("Call", "took", "requests", "MB up", "MB down")
 	row := func(call string, costs callCosts) {
 		r.row(call, spread(costs.Took), median(costs.Requests), medianMB(costs.Uploaded), medianMB(costs.Downloaded))
@@ -176,17 +252,17 @@ All are medians; times are in milliseconds (minimum to maximum).
 	row("resume on the same node", c.Calls.Resume)
 }
 
-func (c sdkCosts) reportRatios(r *report) {
+func (c sdkCosts) reportPeers(r *report) {
 	r.printf(`
-The resume on the same node alternates %[2]d times with three other calls of %[1]screate_sandbox%[1]s. The SDK's own client uses a
-pool of plain %[1]ssandboxd%[1]s. Its volume is a new local directory, so nothing is attached.
-`, "`", len(c.Calls.Resume.Took))
+The resume alternates with three other calls of %[1]screate_sandbox%[1]s. The SDK's own client uses a pool of plain
+%[1]ssandboxd%[1]s. Its volume is a new local directory, so nothing is attached.
+`, "`")
 	r.table("Call", "took", "times the call without mounts")
-	row := func(call string, costs callCosts, target string) {
-		r.row(call, spread(costs.Took), fmt.Sprintf("%.1f%s", float64(median(costs.Took))/float64(median(c.Calls.NoMounts.Took)), target))
+	row := func(call string, costs callCosts) {
+		r.row(call, spread(costs.Took), fmt.Sprintf("%.1f", float64(median(costs.Took))/float64(median(c.Calls.NoMounts.Took))))
 	}
-	row("**with a key and a resumed workspace**", c.Calls.Resume, " (target: 2)")
-	row("without mounts", c.Calls.NoMounts, "")
-	row("the SDK's own client, without mounts", c.Calls.Plain, "")
-	row("the SDK's own client, with `volume_claim_templates`", c.Calls.Volume, "")
+	row("**with a key and a resumed workspace**", c.Calls.Resume)
+	row("without mounts", c.Calls.NoMounts)
+	row("the SDK's own client, without mounts", c.Calls.Plain)
+	row("the SDK's own client, with `volume_claim_templates`", c.Calls.Volume)
 }

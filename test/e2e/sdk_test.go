@@ -32,9 +32,14 @@ type sdkWorld struct {
 	userKey string
 }
 
-func newSDKWorld(t *testing.T) sdkWorld {
+func newSDKWorld(t *testing.T) sdkWorld { return newSDKWorldWith(t, func(*node.Options) {}) }
+
+func newSDKWorldWith(t *testing.T, configure func(*node.Options)) sdkWorld {
 	var w sdkWorld
-	w.world = newWorld(t, setup{workers: true, bare: true, node: func(o *node.Options) { w.disk = o.Dir }})
+	w.world = newWorld(t, setup{workers: true, bare: true, node: func(o *node.Options) {
+		w.disk = o.Dir
+		configure(o)
+	}})
 	w.bucket = startBucketStore(t)
 	w.store = w.bucket
 	w.bucket.setSecret(t, w.world, w.bucket.server.Secret())

@@ -68,6 +68,12 @@ func (c Counts) Requests() (total int) {
 	return total
 }
 
+// Served is the time of a request, from the end of its headers to the end of its response.
+type Served struct {
+	Operation  string
+	Start, End time.Time
+}
+
 // Front is an HTTP proxy before a Server. It receives each request completely before the server sees it.
 type Front struct {
 	// Endpoint replaces the server's.
@@ -83,6 +89,7 @@ type Front struct {
 	changed   chan struct{} // is closed when choose is replaced
 	delayed   []received
 	counts    Counts
+	served    []Served
 }
 
 // received is a request that can be sent to the server at any time.
@@ -160,7 +167,20 @@ func (f *Front) Counts() Counts {
 func (f *Front) ResetCounts() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.counts = Counts{Operations: map[string]int{}}
+	f.counts, f.served = Counts{Operations: map[string]int{}}, nil
+}
+
+// Served returns the requests that have ended since the start or the last ResetCounts.
+func (f *Front) Served() []Served {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.served)
+}
+
+func (f *Front) noteServed(operation string, start time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.served = append(f.served, Served{operation, start, time.Now()})
 }
 
 // Deliver executes the delayed requests, the newest first, and returns their number. S3 refuses a signature after 15
@@ -178,11 +198,12 @@ func (f *Front) Deliver() int {
 
 // ServeHTTP lets a test serve the front in its own way, for example with TLS.
 func (f *Front) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	request := describe(r)
+	defer f.noteServed(request.Operation, time.Now())
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	request := describe(r)
 	f.mu.Lock()
 	f.counts.Operations[request.Operation]++
 	f.counts.Uploaded += int64(len(body))

@@ -1,22 +1,39 @@
-"""Takes workspaces with real packages through their life, and prints what each call costs, as sdkCosts in JSON."""
+"""Takes a workspace with real packages through its life, and prints what each call costs, as sdkCosts in JSON."""
 
+import argparse
 import json
+import time
 
 import k8s_agent_sandbox
 from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, output
 from meter import PACKAGES_SIZE, Meter, install_packages, verify_packages
 from node_mounts import Workspace
 from node_mounts.sandboxes import SandboxClient
+from node_mounts.sandboxes._runtime import Runtime
 
 TURNS = 3
-STARTS_PER_TURN = 3  # These calls are short, so they vary the most.
 VOLUME = {
     "metadata": {"name": "workspace"},
     "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}},
 }
 
-meter = Meter()
+parser = argparse.ArgumentParser()
+parser.add_argument("--copies", type=int, default=1, help="of the packages")
+parser.add_argument("--with-plain", action="store_true", help="measure the SDK's own client too")
+arguments = parser.parse_args()
+
+meter, user = Meter(), User()
 ours, plain = SandboxClient(**OPTIONS), k8s_agent_sandbox.SandboxClient(CONNECTION)
+mounts = [KEYS, Workspace("app", "app", size="512Mi" if arguments.copies == 1 else "4Gi")]
+commands = []
+
+
+async def record_command(*args, send=Runtime._try):
+    """Also sees the commands that the client's own methods send."""
+    started = time.time_ns()
+    result = await send(*args)
+    commands.append((started, time.time_ns()))
+    return result
 
 
 def measure_start(name, call, *, key="", note=""):
@@ -28,16 +45,21 @@ def measure_start(name, call, *, key="", note=""):
     return sandbox
 
 
-def measure_history(sandbox, user):
+def start(name, note):
+    return measure_start(name, lambda: ours.create_sandbox(POOL, user=user.name, mounts=mounts), key=user.key, note=note)
+
+
+def measure_history(sandbox):
     output(sandbox, "echo good >note")
     with meter.measure("Checkpoint"):
         good = sandbox.checkpoint("good")
+    with meter.measure("Find"):
+        output(sandbox, "find . -size +9999999k", timeout=600)
 
     output(sandbox, "echo shared >note")
     fork = sandbox.fork()
     shared = sandbox.checkpoint()
     measure_start("FurtherFork", lambda: sandbox.fork(shared), key=user.key, note="shared").terminate()
-    verify_packages(fork)
     output(fork, "echo forked >attempt")
     with meter.measure("Diff"):
         changes = fork.diff()
@@ -47,47 +69,32 @@ def measure_history(sandbox, user):
         sandbox.promote(fork)
     fork.terminate()
     assert output(sandbox, "cat attempt") == "promoted"
-    verify_packages(sandbox)
 
     output(sandbox, "echo mistake >note")
     with meter.measure("Rewind"):
         sandbox.rewind(good)
-    assert output(sandbox, "echo * $(cat note)") == "lib note good"
-    verify_packages(sandbox)
+    assert output(sandbox, "test ! -e attempt && cat note") == "good"
 
 
-def measure_starts_without_mounts(user):
+def measure_starts_without_mounts():
     measure_start("NoMounts", lambda: ours.create_sandbox(POOL, user=user.name)).terminate()
-    measure_start("Plain", lambda: plain.create_sandbox("plain", NAMESPACE)).terminate()
-    measure_start("Volume", lambda: plain.create_sandbox("plain", NAMESPACE, volume_claim_templates=[VOLUME])).terminate()
+    if arguments.with_plain:
+        measure_start("Plain", lambda: plain.create_sandbox("plain", NAMESPACE)).terminate()
+        measure_start("Volume", lambda: plain.create_sandbox("plain", NAMESPACE, volume_claim_templates=[VOLUME])).terminate()
 
 
-def measure_turn():
-    user = User()
-    mounts = [KEYS, Workspace("app", user.app.name, size="512Mi")]
-
-    def start(name, note):
-        return measure_start(name, lambda: ours.create_sandbox(POOL, user=user.name, mounts=mounts), key=user.key, note=note)
-
-    def terminate(sandbox, note):
-        output(sandbox, f"echo {note} >note")
-        with meter.measure("Terminate"):
-            sandbox.terminate()
-
-    sandbox = start("Create", note="")
-    install_packages(sandbox)
-    with meter.measure("FirstSave"):
-        sandbox.checkpoint("installed")
-    measure_history(sandbox, user)
-
-    for number in range(STARTS_PER_TURN):
-        terminate(sandbox, note=number)
-        measure_starts_without_mounts(user)
-        sandbox = start("Resume", note=number)
-    verify_packages(sandbox)  # Each resume has continued the one before, so this covers them all.
-    sandbox.terminate()
-
-
-for _ in range(TURNS):
-    measure_turn()
-print(json.dumps(PACKAGES_SIZE | {"Calls": meter.calls}))
+Runtime._try = record_command
+sandbox = start("Create", note="")
+install_packages(sandbox, arguments.copies)
+with meter.measure("FirstSave"):
+    sandbox.checkpoint("installed")
+for turn in range(TURNS):
+    measure_history(sandbox)
+    output(sandbox, f"echo {turn} >note")
+    with meter.measure("Terminate"):
+        sandbox.terminate()
+    measure_starts_without_mounts()
+    sandbox = start("Resume", note=turn)
+verify_packages(sandbox)  # Each call has continued the one before, so this covers them all.
+sandbox.terminate()
+print(json.dumps(PACKAGES_SIZE | {"Calls": meter.calls, "Commands": commands}))

@@ -23,8 +23,10 @@ DIGEST = "{ find lib -type f -exec md5sum {} +; find lib -type f -exec stat -c '
 PACKAGES_DIGEST = subprocess.check_output(DIGEST, shell=True, cwd=PACKAGES, text=True).strip()
 
 
-def install_packages(sandbox):
+def install_packages(sandbox, copies=1):
     output(sandbox, f"wget -qO- {URL}/lib.tar | tar -x", timeout=600)
+    for number in range(1, copies):
+        output(sandbox, f"mkdir -p copies && cp -a lib copies/{number}", timeout=600)
 
 
 def verify_packages(sandbox):
@@ -73,6 +75,7 @@ class Meter:
         """Records the nanoseconds of the block, and the bucket's traffic meanwhile."""
         wait_until_idle()
         before = traffic()
+        self.calls[name]["Started"].append(time.time_ns())
         started = time.monotonic_ns()
         yield
         self.calls[name]["Took"].append(time.monotonic_ns() - started)
