@@ -24,8 +24,7 @@ extra:
   repository: &repository https://github.com/datalayer/node-mounts
   # The rank of pages in the search, by the start of their paths.
   search:
-    adr/0: {exclude: true}
-    adr/README: {boost: 0.1}
+    design/: {boost: 0.1}
     performance: {boost: 0.1}
     reference/: {boost: 0.3}
 
@@ -69,7 +68,6 @@ validation:
 
 # Their README.md lists them.
 not_in_nav: |
-  /adr/0*
   /runbooks/NodeMount*
 
 nav:
@@ -83,7 +81,11 @@ nav:
       - explanation/failure-and-recovery.md
       - explanation/compatibility.md
       - explanation/differences-from-the-datalayer-agent.md
-      - adr/README.md
+      - Design:
+          - design/mounts.md
+          - design/store.md
+          - design/filesystems.md
+          - design/tenancy.md
   - Guides:
       - Sandboxes:
           - guides/sandbox-sdk.md

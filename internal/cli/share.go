@@ -97,7 +97,8 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 	return cmd
 }
 
-// writableWarning is printed when a writable share starts. docs/adr/0033 says why no protection can replace it.
+// writableWarning is printed when a writable share starts. docs/design/filesystems.md#protected-files says why no
+// protection can replace it.
 const writableWarning = "warning: a sandbox that can write this folder can run code on this computer; if you distrust it, omit --writable or use an export"
 
 // shutdownTimeout limits the cleanup after sharing stops.

@@ -18,7 +18,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/pivot"
 )
 
-// This file starts commands in a root as the image's own container would. ADR 71 has the design.
+// This file starts commands in a root as the image's own container would. docs/design/mounts.md#root-filesystems has
+// the design.
 
 // isRootContainer reports whether this process is in a container of the root image, before or after its pivot.
 func isRootContainer() bool {

@@ -16,8 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// The commands beneath `runtime` serve sandboxd, the runtime of agent-sandbox's SDK. ADR 70 has the design, and
-// node_mounts/sandboxes/_runtime.py is their client.
+// The commands beneath `runtime` serve sandboxd, the runtime of agent-sandbox's SDK. docs/design/tenancy.md#the-runtime
+// has the design, and node_mounts/sandboxes/_runtime.py is their client.
 
 const (
 	defaultRuntimeDir = "/opt/node-mounts"

@@ -45,7 +45,7 @@ func newKeyPair(t *testing.T, bits int) (*rsa.PrivateKey, string) {
 	return private, string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}))
 }
 
-// publishedToken decrypts a termination message as ADR 70 describes it.
+// publishedToken decrypts a termination message as docs/design/tenancy.md#the-token describes it.
 func publishedToken(t *testing.T, terminationLog string, key *rsa.PrivateKey) string {
 	t.Helper()
 	message, err := os.ReadFile(terminationLog)

@@ -56,7 +56,7 @@ func isStorageSDK(importPath string) bool {
 }
 
 // The SDKs parse what a server sends, and look for credentials on their own. In a cluster only the store proxy, which
-// has no privileges, may link them (docs/adr/0065). They also take minutes to compile.
+// has no privileges, may link them (docs/design/store.md#the-store-proxy). They also take minutes to compile.
 func TestOnlyTheStoreProxyAndTheCLILinkAStorageSDK(t *testing.T) {
 	root, _ := module(t)
 	commands, err := os.ReadDir(filepath.Join(root, "cmd"))

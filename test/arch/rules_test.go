@@ -87,7 +87,7 @@ func rules() []rule {
 		},
 		{
 			"a copy knows no store, and a workspace knows no format",
-			"the store and its format can then be replaced without touching mounts or the order of a workspace's steps (docs/adr/0053): " +
+			"the store and its format can then be replaced without touching mounts or the order of a workspace's steps: " +
 				"use overlay.Layers and overlay.Draft, or extend stored.Store",
 			withoutStore,
 		},
@@ -98,7 +98,7 @@ func rules() []rule {
 		},
 		{
 			"the controllers do not start the manager's cache",
-			"one object or namespace can stop that cache, and with it all revocations (docs/adr/0050); use internal/controller/informers",
+			"one object or namespace can stop that cache, and with it all revocations (docs/design/tenancy.md#the-cache); use internal/controller/informers",
 			withoutManagerCache,
 		},
 		{

@@ -15,7 +15,7 @@ import (
 // roundTripLatency is so long that concurrent requests overlap even on a busy machine.
 const roundTripLatency = 300 * time.Millisecond
 
-// These are the serial round trips of the fence (docs/adr/0066 and 0068).
+// These are the serial round trips of the fence (docs/design/store.md#the-fence).
 const (
 	// A writer lists its directory to confirm a head that it knows. It reads any other head, and lists again.
 	knownHeadTrips, otherHeadTrips = 1, 3
@@ -61,7 +61,7 @@ func BenchmarkRoundTrips(b *testing.B) {
 ## Round trips to the bucket
 
 The requests of a node agent while its caller waits, for a small workspace with an empty base. *In a row* is the longest
-chain of requests that do not overlap: multiply it by your bucket's latency. [The fence](../../docs/adr/0066-a-writer-settles-before-it-relies-on-the-head.md)
+chain of requests that do not overlap: multiply it by your bucket's latency. [The fence](../../docs/design/store.md#the-fence)
 needs its share to rule out a second writer, and the packs carry the files. The last column adds the workspace
 controller's, which its tests count: three to create a workspace, and two to read the result of a call.
 From %[1]smake bench BENCH=RoundTrips%[1]s, with MinIO, on %[2]s.

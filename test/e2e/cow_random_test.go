@@ -90,7 +90,7 @@ func inheritedFilesSeeWrites(t *testing.T, w *cowWorld, pods tenants) {
 // createShadow copies a clone to a plain directory, in which every operation must have the same result. It first makes
 // ordinary files of the two that are special in a clone:
 //   - The index of a restored base names that node's inodes. One in the copy is stored like any other file.
-//   - The pack belongs to root (ADR 14), so that chmod(2) and link(2) fail for it, but would not for its shadow.
+//   - The pack belongs to root, so that chmod(2) and link(2) fail for it, but would not for its shadow.
 func (w *cowWorld) createShadow(t *testing.T, p *corev1.Pod, clone, shadow string) {
 	t.Helper()
 	const script = `cd "$1"

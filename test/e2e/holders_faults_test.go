@@ -97,7 +97,7 @@ func (r *faultRun) awaitWorking(t *testing.T, count int) {
 }
 
 // isFinal reports whether a status has no failure that ends by itself. If a write was in progress during an unmount
-// and has ended before the agent looks for it, the mount stays HELD, and keeps its holder, until the Pod ends (ADR 7).
+// and has ended before the agent looks for it, the mount stays HELD, and keeps its holder, until the Pod ends.
 func isFinal(s grant.Status) bool {
 	for target, code := range s.Failed {
 		if code != grant.CodeHeld || !strings.Contains(s.Messages[target], "no process of the Pod was found using it") {
@@ -142,7 +142,7 @@ func (r *faultRun) finish(t *testing.T) {
 			return len(s.Mounted) == 0 && isFinal(s)
 		})
 		held = held || len(status.Failed) > 0
-		// The same cache keeps the holder of a copy that was cut off, although the status has no failure (ADR 62).
+		// The same cache keeps the holder of a copy that was cut off, although the status has no failure.
 		r.accessPath(t, l.pod, cowTarget)
 	}
 	if held {

@@ -1,6 +1,6 @@
 // Package replayer is the process that repeats the client's changes as system calls on a bridge's mount, because only
 // system calls raise inotify events. The FUSE daemon responds to these calls without executing them. See
-// docs/adr/0049-replaying-changes-for-inotify.md.
+// docs/design/filesystems.md#inotify-events.
 package replayer
 
 import (

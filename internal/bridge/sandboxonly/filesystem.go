@@ -3,7 +3,7 @@
 //
 // Names and attributes are in memory. Each file's content is on disk, in a file that is named after
 // its inode number, so no name, link or mode that the sandbox chose reaches a system call. See
-// docs/adr/0034-sandbox-only-directories.md.
+// docs/design/filesystems.md#sandbox-only-directories.
 //
 // The kernel checks permissions (default_permissions) and file types, serializes changes to a
 // directory, and implements locks, FIFOs and sockets.

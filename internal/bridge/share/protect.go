@@ -19,7 +19,7 @@ const (
 )
 
 // The lists are patterns for path.Match, in lower case and separated by spaces. A test compares
-// them with docs/reference/bridge.md. See ADR 33.
+// them with docs/reference/bridge.md. See docs/design/filesystems.md#protected-files.
 const (
 	// protectedNames are protected at any depth, with everything below them.
 	protectedNames = ".husky .huskyrc* .githooks .gitconfig* .pre-commit-config.y*ml prek.toml lefthook.* lefthook-local.* .lefthook* .hg .jj .sl " +

@@ -12,7 +12,7 @@ type Store struct {
 	// URL is empty if the store is on the shared volume, or if there is none.
 	URL    string `json:"url"`
 	SameAs string `json:"sameAs"`
-	// Generation is raised by an administrator who has replaced the store (docs/adr/0076).
+	// Generation is raised by an administrator who has replaced the store (docs/design/store.md#a-replaced-store).
 	Generation int64 `json:"generation"`
 	// Secret is NAMESPACE/NAME of the Secret of store.secretName, or empty. The agent only refuses to read it.
 	Secret string `json:"secret"`

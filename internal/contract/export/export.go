@@ -1,5 +1,5 @@
-// Package export is the protocol with which clients read snapshots and workspaces. docs/adr/0047 gives the reasons for
-// this design.
+// Package export is the protocol with which clients read snapshots and workspaces. docs/design/store.md#exports gives
+// the reasons for this design.
 //
 // A client creates a MountExport, and waits for status.service. Through the API server's proxy for that Service, it
 // sends GET /FORMAT with the [Header] and the [OptionsHeader]. The response is an error of the API, or frames: a

@@ -3,8 +3,8 @@
 //
 // A holder is a small Pod on the node and in the namespace of the Pods that it serves, its tenants. kubelet mounts one
 // PersistentVolumeClaim or image volume in it, and the agent clones that mount. Kubernetes keeps the volume only while
-// the holder runs, so a deleted holder does not exit while the agent pins it: see [Script]. docs/adr/0038 gives the
-// reasons for this design.
+// the holder runs, so a deleted holder does not exit while the agent pins it: see [Script].
+// docs/design/mounts.md#holders gives the reasons for this design.
 package holder
 
 import (

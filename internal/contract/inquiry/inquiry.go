@@ -1,6 +1,6 @@
 // Package inquiry defines the messages that the workspace controller and the node agents exchange after a workspace's
-// Pod is gone, when annotations can no longer carry them (docs/adr/0054 and 0067). The messages are files in [Dir] of
-// the store.
+// Pod is gone, when annotations can no longer carry them (docs/design/store.md#reports). The messages are files in
+// [Dir] of the store.
 //
 // An inquiry asks an agent whether it still holds its copy of a workspace. A node that was replaced under the same name
 // does not, and would otherwise keep the workspace locked for ever. The files are:

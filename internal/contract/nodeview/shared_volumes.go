@@ -10,7 +10,7 @@ import (
 const DefaultVolume = "default"
 
 // ExtraVolumesDir returns the directory that has a mount point for each extra shared volume. It is beside
-// sharedRoot, the mount point of the first one, so that no volume depends on another (ADR 30).
+// sharedRoot, the mount point of the first one, so that no volume depends on another.
 func ExtraVolumesDir(sharedRoot string) string { return sharedRoot + ".d" }
 
 // SharedVolumePath returns the mount point of a shared volume in the agent. The name "" means the first one.

@@ -1,5 +1,5 @@
 // Package rootfs defines the contract between the parts that make a mount the root filesystem of a running container.
-// docs/adr/0071 gives the reasons for this design.
+// docs/design/mounts.md#root-filesystems gives the reasons for this design.
 //
 //   - The container starts in the *root image*, which contains only mount points and the *launcher*, node-mounts-sandbox
 //     (internal/sandbox).

@@ -4,7 +4,7 @@
 //	.node-mounts/store/NAMESPACE/ID
 //
 // ID is the object's status.storeID. The workspace controller creates the directory, and purges it some time after the
-// object is deleted (docs/adr/0060).
+// object is deleted (docs/design/store.md#retention).
 package storedir
 
 import (

@@ -14,11 +14,11 @@
 //   - authorReconciler rechecks the rights of an object's author.
 //
 // The last six are separate so that their slow or failing calls never delay a revocation: the desired
-// state is computed from the informer cache and from memory only (docs/adr/0024).
+// state is computed from the informer cache and from memory only (docs/design/tenancy.md#revocation).
 //
 // Each grant entry carries the name of its object, so the entries of a deleted object can still be found
-// and revoked. MountBindings therefore need no finalizer (docs/adr/0021). Revoking deletes no data, so an entry
-// that is not allowed or cannot be resolved is simply left out.
+// and revoked. MountBindings therefore need no finalizer (docs/design/tenancy.md#the-api). Revoking deletes no data, so
+// an entry that is not allowed or cannot be resolved is simply left out.
 package bindings
 
 import (

@@ -42,7 +42,7 @@ const (
 )
 
 // restrictionReconciler counts the objects of a namespace, and writes its MountRestriction, by which admission refuses
-// more (docs/adr/0051). Its requests have only a name, which is that of the namespace.
+// more (docs/design/tenancy.md#limits). Its requests have only a name, which is that of the namespace.
 type restrictionReconciler struct {
 	*shared
 	restrictions informers.Set

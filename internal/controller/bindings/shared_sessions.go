@@ -11,7 +11,8 @@ import (
 )
 
 // Pods that read the same bucket share one FUSE daemon, as long as their Secrets differ for at most two minutes
-// (docs/adr/0048). So they all get the same session, replace it at the same time before its expiry, and retry soon.
+// (docs/design/filesystems.md#shared-daemons). So they all get the same session, replace it at the same time before its
+// expiry, and retry soon.
 const (
 	sharedRefreshMargin = 20 * time.Minute
 	maxSharedBackoff    = time.Minute

@@ -68,7 +68,7 @@ func (s *shared) progressOf(o *v1alpha1.MountBinding) map[string]templateProgres
 }
 
 // templateReconciler creates, updates and replaces Workspaces as the templates of MountBindings ask. nextStep decides
-// what to do; docs/adr/0055 gives the reasons for this design.
+// what to do; docs/design/tenancy.md#templates gives the reasons for this design.
 type templateReconciler struct{ *shared }
 
 // SetupWithManager registers the reconciler, if workspaces are enabled.

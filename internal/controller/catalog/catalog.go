@@ -10,8 +10,7 @@
 // has yet to record, whose data is kept until a user purges it.
 //
 // The informers keep only a [Summary] of each object, and mainly trigger reconciles. A decision that is final is based
-// on a read from the API server and on the head, which is the newest record in the store. No head is cached
-// (docs/adr/0074).
+// on a read from the API server and on the head, which is the newest record in the store. No head is cached.
 package catalog
 
 import (
@@ -42,7 +41,7 @@ type Catalog struct {
 	Store  storesource.Source
 	// StoreName identifies the store, and StoreSameAs is an earlier name of the same one. Either may be "".
 	StoreName, StoreSameAs string
-	// StoreGeneration is raised by an administrator who has replaced the store (docs/adr/0076).
+	// StoreGeneration is raised by an administrator who has replaced the store (docs/design/store.md#a-replaced-store).
 	StoreGeneration int64
 
 	// NamespaceStored is how many bytes all authors of a namespace may store together.

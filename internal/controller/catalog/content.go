@@ -57,7 +57,7 @@ func DescribeOrigin(origin records.Origin) string {
 }
 
 // GitBaseBytes returns what the Git base of a workspace counts against limits.stored. Only a node learns its size, so
-// the largest possible checkout is charged for as long as a node may still store it (docs/adr/0059).
+// the largest possible checkout is charged for as long as a node may still store it (docs/design/store.md#git-bases).
 func GitBaseBytes(head records.Record, checkoutSize int64) int64 {
 	stored := pack.TotalSize(head.Git.Packs)
 	isIntact := head.Git.Exists() && !head.HasDamagedGit()

@@ -18,7 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// This file changes the pins that forks hold on their parent (docs/adr/0075).
+// This file changes the pins that forks hold on their parent (docs/design/store.md#forks).
 
 // pinChange is one caller's change of a record's pins. After an error, apply must have changed nothing.
 type pinChange struct {

@@ -1,6 +1,6 @@
 // Package informers is the controllers' cache of API objects. It replaces that of controller-runtime's manager, which
 // starts no reconciler until every watch has synced, and whose watches fail as a whole on one object that they cannot
-// decode. Either would let one tenant stop revocations for all (docs/adr/0050). Here:
+// decode. Either would let one tenant stop revocations for all (docs/design/tenancy.md#the-cache). Here:
 //
 //   - Each resource has its own informer in each namespace, and a reconciler waits only for those of its request.
 //   - An object that cannot be decoded is cached as a placeholder (package decode).

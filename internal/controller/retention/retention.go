@@ -1,5 +1,6 @@
-// Package retention retains and purges the directories of the store whose objects are gone (docs/adr/0060). Such a
-// directory is an orphan. Each of these steps is a commit, so that only one of two concurrent steps can succeed:
+// Package retention retains and purges the directories of the store whose objects are gone
+// (docs/design/store.md#retention). Such a directory is an orphan. Each of these steps is a commit, so that only one of
+// two concurrent steps can succeed:
 //
 //   - An orphan is marked when a watch reports the deletion of its object (deletions.go), and is purged after the
 //     retention (plan.go, purge.go). If the controller misses the deletion, the orphan is kept until a user purges it.

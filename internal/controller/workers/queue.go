@@ -2,7 +2,7 @@
 //
 // A controller start or a periodic sweep finds work for any number of objects, and no user waits for that work. Such
 // work goes into a backlog, which yields to the requests in the queue. So a user's request waits only for a free worker
-// (docs/adr/0074).
+// (docs/design/tenancy.md#many-workspaces).
 package workers
 
 import (

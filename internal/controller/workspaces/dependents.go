@@ -115,7 +115,7 @@ func (r *reconciler) findCachedBinding(w *v1alpha1.Workspace) string {
 }
 
 // findInKind returns the name of an object of one of our kinds that needs a workspace, or "". It decodes each on its
-// own into o, so that a malformed one does not hide the others (docs/adr/0050).
+// own into o, so that a malformed one does not hide the others (docs/design/tenancy.md#the-cache).
 func (r *reconciler) findInKind(ctx context.Context, w *v1alpha1.Workspace, kind string, o client.Object) (string, error) {
 	for next := ""; ; {
 		page := &unstructured.UnstructuredList{}

@@ -3,7 +3,7 @@
 //
 // A new Workspace gets a directory in the store, or adopts the retained directory of an earlier Workspace with its name
 // (prepare.go). A fork also pins a checkpoint of its parent (forks.go). From then on, the node agents lock, save and
-// release the workspace among themselves (docs/adr/0046), so a resume does not wait for the controller.
+// release the workspace among themselves (docs/design/store.md#the-lock), so a resume does not wait for the controller.
 //
 // # A reconcile
 //
@@ -25,8 +25,8 @@
 // change is expected that no report can announce, a poller reads the store (poller.go). An unmounted workspace is
 // reconciled only when it is used or checked, when its TTL ends, and once after the controller's start.
 //
-// Rewinds and drops of history are requests in the store (docs/adr/0061). The writer's agent carries them out, or a
-// worker of the controller if no node holds the lock (history_worker.go).
+// Rewinds and drops of history are requests in the store (docs/design/store.md#rewinds). The writer's agent carries
+// them out, or a worker of the controller if no node holds the lock (history_worker.go).
 //
 // A second reconciler protects the Nodes of unsaved workspaces from autoscalers (protection.go).
 //

@@ -14,7 +14,8 @@ import (
 )
 
 // A workspace that is created before its backup is restored leaves the store with two directories for one name and owner.
-// Either may contain the work that matters, so the controller keeps and reports both, and never chooses (docs/adr/0060).
+// Either may contain the work that matters, so the controller keeps and reports both, and never chooses
+// (docs/design/store.md#retention).
 
 // reportDuplicates updates the condition DuplicateData, and has package retention keep or set aside the other directories.
 func (r *reconciler) reportDuplicates(w *v1alpha1.Workspace) {

@@ -20,7 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// This file creates forks, and finds the fork that a promotion names (docs/adr/0075).
+// This file creates forks, and finds the fork that a promotion names (docs/design/store.md#forks).
 
 // relative is a checkpoint of another workspace of the same owner: the origin of a fork, or the fork of a promotion.
 type relative struct {

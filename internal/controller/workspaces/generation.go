@@ -16,8 +16,9 @@ import (
 )
 
 // This file carries a workspace over into a store that has replaced another, which an administrator declares by raising
-// store.generation (docs/adr/0076). The status is the only trace of the earlier store, so it must not follow the restored
-// head before that is done. No node agent uses the directory meanwhile, because its head is of another generation.
+// store.generation (docs/design/store.md#a-replaced-store). The status is the only trace of the earlier store, so it
+// must not follow the restored head before that is done. No node agent uses the directory meanwhile, because its head
+// is of another generation.
 
 // ensureGeneration returns the workspace's head, after bringing that into the store's generation. known is the head if the
 // workspace has just been prepared, or else zero. Errors are those of [catalog.ReadHead].

@@ -30,7 +30,7 @@ func (s idleState) describe() string {
 	return available
 }
 
-// planExpiry deletes a workspace whose idle TTL has ended (docs/adr/0064).
+// planExpiry deletes a workspace whose idle TTL has ended (docs/design/store.md#idle-workspaces).
 //
 // That takes two reconciles. The first only reports the reason Expiring, which makes the templates of new MountBindings
 // wait. The second checks everything again, and deletes the workspace. So a new binding either keeps the workspace, or

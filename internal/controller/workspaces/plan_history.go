@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// This file decides on spec.rewind and spec.dropHistory (docs/adr/0061). Each decision is a commit. The holder of the
-// lock does the work: the writer's node agent, or historyWorker.
+// This file decides on spec.rewind and spec.dropHistory (docs/design/store.md#rewinds). Each decision is a commit. The
+// holder of the lock does the work: the writer's node agent, or historyWorker.
 
 // planHistory commits the decisions on the rewind and the drop, shows their results, and hands the pending ones over.
 func (p *planner) planHistory() {

@@ -14,8 +14,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// This file decides whether a new promotion would drop the workspace's own work (docs/adr/0061). The workspace is saved
-// and compared before the request is pending, so a refusal unmounts nothing.
+// This file decides whether a new promotion would drop the workspace's own work (docs/design/store.md#promotions). The
+// workspace is saved and compared before the request is pending, so a refusal unmounts nothing.
 
 // decidePromotion starts or ends a new promotion in next, unless it must wait.
 func (p *planner) decidePromotion(q request, next *records.Record) {

@@ -82,7 +82,8 @@ func setBaseFromSpec(w *v1alpha1.Workspace) {
 // abandon carries out spec.abandon, and reports whether no node has opened the workspace, and none ever can.
 //
 // The status cannot show that, because it lags behind the store, and may be from a backup. So the controller competes
-// with the nodes for the next record (docs/adr/0055). It purges only a directory that this very object has created.
+// with the nodes for the next record (docs/design/tenancy.md#templates). It purges only a directory that this very
+// object has created.
 func (r *reconciler) abandon(ctx context.Context, w *v1alpha1.Workspace) (bool, error) {
 	all, err := r.directoriesOf(ctx, w.Namespace, w.Name)
 	if err != nil {

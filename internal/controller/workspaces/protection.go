@@ -53,8 +53,9 @@ type protection struct {
 
 func (p protection) isActive() bool { return !p.Since.IsZero() && p.EndedAt.IsZero() }
 
-// protector keeps autoscalers from removing a node that holds the only copy of a workspace's changes (docs/adr/0077). It
-// does not use the store, whose failure is the usual cause.
+// protector keeps autoscalers from removing a node that holds the only copy of a workspace's changes
+// (docs/design/store.md#protecting-nodes-from-autoscalers). It does not use the store, whose failure is the usual
+// cause.
 type protector struct {
 	*catalog.Catalog
 	nodes informers.Set

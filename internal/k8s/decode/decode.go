@@ -2,7 +2,7 @@
 //
 // The API server stores values that Go's types cannot hold, such as 2147483648 in an int32, or a timestamp with a
 // lowercase "t". client-go then fails a whole list or watch. Here such an object becomes a placeholder instead: it
-// still exists, but asks for nothing (docs/adr/0050).
+// still exists, but asks for nothing (docs/design/tenancy.md#the-cache).
 package decode
 
 import (

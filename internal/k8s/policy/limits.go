@@ -41,7 +41,7 @@ func DefaultLimits() Amounts {
 	return Amounts{Objects: 100, NodeDisk: 160 << 30, Holders: 8, Stored: 1 << 40}
 }
 
-// Limits returns the limits of a request under a policy, which may be nil. docs/adr/0043 explains them.
+// Limits returns the limits of a request under a policy, which may be nil. docs/design/tenancy.md#limits explains them.
 func Limits(p *v1alpha1.MountPolicy, a v1alpha1.Access) Amounts {
 	if a.UserName() == "" {
 		return Amounts{Unlimited, Unlimited, Unlimited, Unlimited}

@@ -1,6 +1,6 @@
 // Package policy decides whether a MountPolicy allows a mount. Its functions are pure: the controller enforces
-// their results, and the CLI shows them. Who may use a policy is decided by admission. docs/adr/0039 gives the
-// reasons for this design.
+// their results, and the CLI shows them. Who may use a policy is decided by admission. docs/design/tenancy.md#policies
+// gives the reasons for this design.
 package policy
 
 import (

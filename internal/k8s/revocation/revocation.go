@@ -1,4 +1,5 @@
-// Package revocation removes grants from a Pod in a way that the Pod's tenant cannot prevent (docs/adr/0024).
+// Package revocation removes grants from a Pod in a way that the Pod's tenant cannot prevent
+// (docs/design/tenancy.md#revocation).
 package revocation
 
 import (

@@ -1,5 +1,5 @@
 // Package diskspace implements the one rule for everything that writes to a node's disk: stay a margin above the free
-// space at which kubelet evicts Pods. See docs/adr/0040-one-rule-for-the-nodes-disk.md.
+// space at which kubelet evicts Pods. See docs/design/mounts.md#the-nodes-disk.
 //
 // The rule depends only on statfs(2), so the agent and the FUSE daemons apply it without talking to each
 // other, and it also counts what Pods, images and unlinked files use.

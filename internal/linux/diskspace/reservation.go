@@ -11,8 +11,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// reservation is the space that one Pod has allocated in advance, as a file; see docs/adr/0044. The Pod's allocations
-// draw from it whatever the state of the disk, and return what they free. Disk.mu guards it.
+// reservation is the space that one Pod has allocated in advance, as a file; see docs/design/mounts.md#reservations.
+// The Pod's allocations draw from it whatever the state of the disk, and return what they free. Disk.mu guards it.
 type reservation struct {
 	path string // "" once it has ended
 	size int64

@@ -15,7 +15,7 @@ import (
 var ErrNotIDMappable = errors.New("the filesystem cannot be idmapped")
 
 // IDMap is the mapping of a user namespace. Its user IDs 0 to Size-1 are the node's UID to UID+Size-1, and likewise
-// for groups. The zero value stands for the node's own namespace. See docs/adr/0045.
+// for groups. The zero value stands for the node's own namespace. See docs/design/mounts.md#user-namespaces.
 type IDMap struct{ UID, GID, Size int }
 
 // IsZero reports whether m is the zero value.

@@ -30,7 +30,8 @@ func (r *reconciler) runsInGVisor() bool {
 }
 
 // canCutOff reports whether the agent ends the use of this mount by force, instead of waiting for that. gVisor keeps files
-// open that no process uses, and the node cannot tell those from the others. See docs/adr/0062.
+// open that no process uses, and the node cannot tell those from the others. See
+// docs/design/mounts.md#cutting-off-a-copy-under-gvisor.
 //
 // An open directory of a copy's base stays readable. So a base that others can change, such as a shared folder, is excluded.
 func (r *reconciler) canCutOff(e journal.Entry) bool {

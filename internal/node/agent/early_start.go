@@ -15,7 +15,7 @@ import (
 
 // A Pod can start before the agent has published its tree: on a new node, after a reboot, or while the
 // shared volume is slow to mount. This file handles the containers that saw kubelet's bare tmpfs instead
-// of the tree. See docs/adr/0029.
+// of the tree. See docs/design/mounts.md#pods-that-start-before-the-node-agent.
 
 const startedEarlyMessage = "gVisor opened the volume before the agent had prepared it: " +
 	"restart the container, or use another Pod; the init container `node-mounts-sandbox wait` prevents this"

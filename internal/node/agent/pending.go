@@ -14,8 +14,8 @@ import (
 )
 
 // Readers treat the first status for their hash as final, so none is written while a mount is
-// pending: see docs/adr/0025. Only a first attempt is pending. During a retry the status
-// keeps the last failure, so that other changes are still reported.
+// pending: see docs/design/mounts.md#the-first-status-is-complete. Only a first attempt is pending. During a retry the
+// status keeps the last failure, so that other changes are still reported.
 
 const (
 	// mountTimeout is how long a mount may be pending, in addition to its mounter's ExtraTimeout.

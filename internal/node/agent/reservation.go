@@ -12,7 +12,8 @@ import (
 const reserveInterval = 2 * time.Second
 
 // reserveDisk reserves the disk space that a running, pooled Pod requests, and returns when to retry, or 0. It must run
-// before the tree is published, because a status file that reports no problem lets the Pod start. See docs/adr/0044.
+// before the tree is published, because a status file that reports no problem lets the Pod start. See
+// docs/design/mounts.md#reservations.
 func (r *reconciler) reserveDisk() (retry time.Duration) {
 	err := r.tryReserveDisk()
 	if err == nil {

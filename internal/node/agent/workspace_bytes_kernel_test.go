@@ -142,7 +142,8 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSizeAndTheBudget(t
 	for name, create := range waysToInflateASave() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			// On a slow machine, 800,000 names exceed the default pause (docs/adr/0058), and their restore takes a minute.
+			// On a slow machine, 800,000 names exceed the default pause (docs/design/store.md#the-freeze), and their restore
+			// takes a minute.
 			const slowStep = 10 * time.Minute
 			n := agenttest.NewNode(t)
 			n.Overlay.MaxPause, n.StatusTimeout = slowStep, slowStep

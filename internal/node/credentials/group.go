@@ -18,7 +18,8 @@ const RotationTimeout = 2 * time.Minute
 // credentials that it lacks. Its Pod must lose the mount.
 var ErrExcluded = errors.New("its Secret no longer has the credentials of the Pods with which it shared a daemon")
 
-// group holds the registrations of one token: one for each mount of a process. See docs/adr/0048.
+// group holds the registrations of one token: one for each mount of a process. See
+// docs/design/filesystems.md#shared-daemons.
 type group struct {
 	mu          sync.Mutex // guards the fields below; taken after Server.mu, and held during notify
 	members     []*registration

@@ -1,6 +1,6 @@
 // Package held detects mounts that a process can still access after they were unmounted. That happens in two ways:
 // the process has a file open in it, which makes the unmount fail with EBUSY, or it has a copy of the mount in its own
-// mount namespace. See docs/adr/0018.
+// mount namespace. See docs/design/mounts.md#held-mounts.
 package held
 
 import (

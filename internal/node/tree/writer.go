@@ -17,7 +17,8 @@ const mountPointMode = 0o555
 
 // writer makes all changes to the files of one Pod's tree, and keeps them immutable in between: runc
 // 1.2 and later clears the read-only flag of a container's mount of the tree. A tenant can still get in
-// while a change is made, or before Linux 6.0, so no caller may trust the tree's content. See docs/adr/0003.
+// while a change is made, or before Linux 6.0, so no caller may trust the tree's content. See
+// docs/design/mounts.md#the-tree.
 //
 // Its methods can block, because a tenant's process that blocks while it lists a directory holds its lock.
 type writer struct {

@@ -6,7 +6,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// This file decides what a series may hold. docs/adr/0057 has the arithmetic.
+// This file decides what a series may hold. docs/design/store.md#the-bound has the arithmetic.
 
 const (
 	// packsPerPrune is how many packs may be added before the small ones are merged.

@@ -17,7 +17,7 @@ import (
 )
 
 // This file contains the part of a promotion that an ordinary rewind lacks: it brings the fork's files into the
-// workspace's own packs (docs/adr/0061).
+// workspace's own packs (docs/design/store.md#promotions).
 
 // PrepareRewind returns the content that the pending rewind of head leads to, and a head whose packs contain its chunks.
 // For an ordinary rewind, those are its target and head itself.

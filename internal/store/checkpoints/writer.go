@@ -1,6 +1,7 @@
 // Package checkpoints saves, rewinds, prunes, drops, reads and checks the content of one directory of the store. It
 // joins the records (package records), the packs that they list (package pack), and the trees in those packs (package
-// layer). docs/adr/0057 gives the reasons for this design, and the arithmetic of its limit on storage.
+// layer). docs/design/store.md#checkpoints gives the reasons for this design, and the arithmetic of its limit on
+// storage.
 //
 // Every change has the same three steps: write new packs, commit a record that lists them, and delete the packs that
 // this record has dropped. A crash at any point leaves only packs that no record lists, and the next change deletes those

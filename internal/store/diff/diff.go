@@ -1,5 +1,5 @@
 // Package diff compares two views of a writable copy, and gives the result as a list of changes or as a patch for
-// `git apply`. docs/adr/0063 gives the reasons for its rules.
+// `git apply`. docs/design/store.md#diffs gives the reasons for its rules.
 //
 // It compares what the mounts show, and not how the layers store it: a file with the same permissions and content has
 // not changed. It skips the directories that both views share, and holds no list of all files but Git's indexes.

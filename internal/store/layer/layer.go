@@ -1,5 +1,5 @@
 // Package layer describes the stored layers of a writable copy. Each layer is a tree of chunks, and this package works on
-// whole trees: it walks, checks and merges them. docs/adr/0037 gives the reasons for this design.
+// whole trees: it walks, checks and merges them. docs/design/store.md#checkpoints gives the reasons for this design.
 //
 // Its subpackages work on the files in the trees:
 //

@@ -1,6 +1,7 @@
 package records
 
-// This file carries a workspace's record over into a store that has replaced another (docs/adr/0076).
+// This file carries a workspace's record over into a store that has replaced another
+// (docs/design/store.md#a-replaced-store).
 
 // ReplacedMessage is the message of a request that a replacement of the store has aborted.
 const ReplacedMessage = "the store was replaced before the request had ended: repeat the request"

@@ -13,7 +13,8 @@ import (
 
 // This file contains the list of checkpoints: how one is found and added, and which are kept.
 
-// These limits keep all records of the smallest workspace within its bound. docs/adr/0057 has the arithmetic.
+// These limits keep all records of the smallest workspace within its bound. docs/design/store.md#the-bound has the
+// arithmetic.
 const (
 	MaxKeepLast   = 200
 	MaxKeepHourly = 48

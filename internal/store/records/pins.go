@@ -11,9 +11,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// This file contains the pins of a workspace, and the reference of a fork to its parent (docs/adr/0075). Only the
-// workspace controller adds pins, and it needs no lock for that. So the holder of the lock looks at the pins again in
-// each commit that drops a checkpoint.
+// This file contains the pins of a workspace, and the reference of a fork to its parent (docs/design/store.md#forks).
+// Only the workspace controller adds pins, and it needs no lock for that. So the holder of the lock looks at the pins
+// again in each commit that drops a checkpoint.
 
 // These limits bound the size of a record.
 const (

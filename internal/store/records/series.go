@@ -1,5 +1,6 @@
-// Package records keeps the numbered records of a workspace or a snapshot, which are also its lock. docs/adr/0046 and
-// 0066 give the reasons for this design. A directory of the store (package storedir) contains:
+// Package records keeps the numbered records of a workspace or a snapshot, which are also its lock.
+// docs/design/store.md#the-lock gives the reasons for this design. A directory of the store (package storedir)
+// contains:
 //
 //	records/N.json        the record with the number N; the highest is the head
 //	packs/N-RANDOM.pack   a pack that was written on top of the record N-1

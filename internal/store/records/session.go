@@ -10,8 +10,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
-// Session is what one process remembers of the directories that it works on (docs/adr/0066). The zero value is that of a
-// process which has just started, and a nil *Session remembers nothing. It is safe for concurrent use.
+// Session is what one process remembers of the directories that it works on (docs/design/store.md#the-fence). The zero
+// value is that of a process which has just started, and a nil *Session remembers nothing. It is safe for concurrent
+// use.
 type Session struct {
 	mu    sync.Mutex        // guards byDir
 	byDir map[string]memory // by Series.Dir

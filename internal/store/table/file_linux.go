@@ -8,7 +8,7 @@ import (
 )
 
 // minFree is what a table leaves free on its disk, for the small files that the agent cannot do without. It may use the
-// margin of package diskspace: docs/adr/0040 says why.
+// margin of package diskspace: docs/design/mounts.md#the-nodes-disk says why.
 const minFree = 64 << 20
 
 // newFile returns a file of zeros that never has a name, so that not even a crash leaves it behind.

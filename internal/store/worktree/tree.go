@@ -1,5 +1,5 @@
 // Package worktree decides what `git add -A` would make of the files in a view: which paths it leaves out, and what it
-// stores for the others. docs/adr/0063 gives the reasons for its rules.
+// stores for the others. docs/design/store.md#diffs gives the reasons for its rules.
 //
 // It reads the index, the ignore and attribute files and the settings, which a sandbox controls, within fixed limits.
 // It reads no objects and runs nothing. If it cannot use the index or the rules, it uses the rules of the Git base, and

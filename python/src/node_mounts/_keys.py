@@ -1,4 +1,7 @@
-"""Records on a conversation's Workspace which Secrets a wake may mount. ADR 79 has the design."""
+"""Records on a conversation's Workspace which Secrets a wake may mount.
+
+docs/design/tenancy.md#conversations has the design.
+"""
 
 from collections.abc import Callable, Collection, Sequence
 

@@ -1,6 +1,6 @@
 // Package gitbase transfers the Git checkout that a writable copy is based on between a node and the store. The
 // directory of a workspace or a snapshot holds the checkout as an ordinary tree, so only the first mount needs the Git
-// server. docs/adr/0059 gives the reasons for this design.
+// server. docs/design/store.md#git-bases gives the reasons for this design.
 package gitbase
 
 import (

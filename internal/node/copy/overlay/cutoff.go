@@ -27,7 +27,8 @@ var (
 )
 
 // CutOff makes all existing mounts of the copy fail, with their open files, and keeps every write that has succeeded. The
-// copy's image is then mounted again, but its overlay is not until Remount. docs/adr/0062 gives the reasons.
+// copy's image is then mounted again, but its overlay is not until Remount.
+// docs/design/mounts.md#cutting-off-a-copy-under-gvisor gives the reasons.
 //
 // CutOff takes the copy's lock, and ctx limits all that it waits for. It can be repeated, and no error loses data. Errors:
 // ErrBeingRead, ErrBeingWritten, ErrCannotFence.

@@ -1,6 +1,6 @@
 // Package overlay prepares, mounts, freezes, grows and removes the copies of a node. A copy is the private, writable
 // filesystem behind a mount with the mode cow: the kernel's overlay of an ext4 image over a read-only base.
-// docs/adr/0036 gives the reasons for this design.
+// docs/design/mounts.md#writable-copies gives the reasons for this design.
 //
 // The package knows only the node's disk. Package workspace moves the content of a copy to and from the
 // store, through [Layers] and [Draft].

@@ -1,5 +1,5 @@
 // Package workspace opens, saves and releases the workspaces of a node. ARCHITECTURE.md contains the state diagram, and
-// docs/adr/0046 the reasons for this design.
+// docs/design/store.md#the-lock the reasons for this design.
 //
 // A workspace lives in the store, as a series of numbered records. The newest record names the current checkpoint, and
 // the writer that holds the lock. A writer is one copy (package overlay) on one node. Committing the next record is the

@@ -2,8 +2,8 @@ package workspace
 
 import "time"
 
-// This file decides when a workspace without changes reads its newest record (docs/adr/0067). Safety does not depend on
-// these reads, because the commit of a save fences a writer that has missed a takeover.
+// This file decides when a workspace without changes reads its newest record (docs/design/store.md#timers). Safety does
+// not depend on these reads, because the commit of a save fences a writer that has missed a takeover.
 
 // readInterval is the time between two reads. It limits how long an idle writer overlooks a takeover, a lost pack or a
 // restored backup.

@@ -16,7 +16,7 @@ var errImageNotIDMappable = fmt.Errorf("the layers of the image: %w", mnt.ErrNot
 const layersNotIDMappable = "this node cannot idmap the image's layers (see the log of the node agent): " +
 	"use containerd's overlayfs snapshotter on ext4, XFS or Btrfs, or remove hostUsers and isolate the Pod with gVisor"
 
-// idmapFor idmaps m for the user namespace of the grant's Pod. See docs/adr/0045.
+// idmapFor idmaps m for the user namespace of the grant's Pod. See docs/design/mounts.md#user-namespaces.
 func (m *Mount) idmapFor(g Grant) error {
 	err := g.IDs.Apply(m.Detached)
 	if errors.Is(err, mnt.ErrNotIDMappable) && g.Kind() == grant.KindImage {

@@ -33,7 +33,8 @@ func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
 }
 
 // adapt gives a mount the IDs of the Pod's user namespace, and its own inodes if its files are cached. Through a bind
-// mount, a Pod could lock, lease and watch the files of every Pod with the same content. See docs/adr/0081.
+// mount, a Pod could lock, lease and watch the files of every Pod with the same content. See
+// docs/design/mounts.md#cached-files.
 func (m Mounters) adapt(ctx context.Context, mount *Mount, g Grant) error {
 	if mount.CloneLayers != nil { // which does both
 		clone, err := mount.CloneLayers(g.IDs)

@@ -12,7 +12,7 @@ import (
 )
 
 // Sharer is implemented by a Runner whose process can serve several read-only mounts. Runner.Resume is called
-// for each further one. See docs/adr/0048.
+// for each further one. See docs/design/filesystems.md#shared-daemons.
 type Sharer interface {
 	// ShareKey identifies the options of a grant's process and the origin of its credential. It is "" if they are invalid.
 	ShareKey(m plan.Mount, c Credential) string

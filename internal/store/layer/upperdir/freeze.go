@@ -37,7 +37,8 @@ const (
 // errUnread ends a freeze that would have to copy more than maxUnread bytes.
 var errUnread = errors.New("large files have changed since the early pass")
 
-// liveCapture finds the state of an upper directory with writers. docs/adr/0058 gives the reasons for its steps:
+// liveCapture finds the state of an upper directory with writers. docs/design/store.md#the-freeze gives the reasons for
+// its steps:
 //
 //  1. Note the time, then freeze and thaw. That waits for the writes in progress and write-protects mapped pages, so
 //     every later change of a file sets its ctime to a later time.

@@ -13,7 +13,7 @@ import (
 // Git takes a directory of any name for a repository if it contains a valid HEAD, and objects and refs either in itself
 // or where its file commondir points (is_git_directory in Git's setup.c). An export is copied over a directory that we
 // cannot see, and that may contain any of these parts. So every directory counts as a repository here, and each file is
-// judged by what it would do in one. docs/adr/0052 gives the reasons.
+// judged by what it would do in one. docs/design/store.md#files-that-git-would-run gives the reasons.
 
 const (
 	// gitHooks are those of githooks(5).

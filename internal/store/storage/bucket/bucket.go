@@ -3,7 +3,8 @@
 //
 // It is built on gocloud.dev/blob, but trusts neither its error codes, which report a missing bucket or a denied
 // request as a missing key, nor the SDKs' retries, which would report our own object as another writer's. Every request
-// therefore goes through Bucket.do, and every error through explain. docs/adr/0069 gives the reasons.
+// therefore goes through Bucket.do, and every error through explain. docs/design/store.md#requests-to-the-bucket gives
+// the reasons.
 package bucket
 
 import (

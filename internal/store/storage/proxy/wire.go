@@ -1,5 +1,6 @@
 // Package proxy carries the calls of a storage.Storage over a Unix socket. The Server runs in the store proxy, which
-// holds the cloud's SDK and credentials, and the Client in the node agent and the workspace controller (docs/adr/0065).
+// holds the cloud's SDK and credentials, and the Client in the node agent and the workspace controller
+// (docs/design/store.md#the-store-proxy).
 //
 // Each call uses its own connection, and closing it cancels the call. Both sides send frames:
 //

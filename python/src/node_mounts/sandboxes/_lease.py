@@ -1,4 +1,4 @@
-"""The expiry of a SandboxClaim, which use postpones. ADR 79 has the design."""
+"""The expiry of a SandboxClaim, which use postpones. docs/design/tenancy.md#conversations has the design."""
 
 import logging
 import math

@@ -1,4 +1,7 @@
-"""Gets a claim with its mounts, for create_sandbox, a fork or a wake. ADR 79 has the design."""
+"""Gets a claim with its mounts, for create_sandbox, a fork or a wake.
+
+docs/design/tenancy.md#conversations has the design.
+"""
 
 import secrets
 import time

@@ -1,4 +1,7 @@
-"""Steers a new claim to the node that has its workspace's files. ADR 79 has the design."""
+"""Steers a new claim to the node that has its workspace's files.
+
+docs/design/tenancy.md#conversations has the design.
+"""
 
 import logging
 import secrets
