@@ -53,6 +53,30 @@ func TestABrokenLinkIsFound(t *testing.T) {
 	}
 }
 
+func TestTheDesignSectionsThatSourcesNameExist(t *testing.T) {
+	dir, _ := module(t)
+	reference := regexp.MustCompile(`(docs/design/[\w-]+\.md)#([\w-]+)`)
+	references := 0
+	for _, file := range readRepository(t, os.DirFS(dir)).paths {
+		if ext := filepath.Ext(file); ext != ".go" && ext != ".py" {
+			continue
+		}
+		text, err := os.ReadFile(filepath.Join(dir, file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range reference.FindAllStringSubmatch(string(text), -1) {
+			references++
+			if !hasHeading(filepath.Join(dir, m[1]), m[2]) {
+				t.Errorf("%s: %s leads nowhere", file, m[0])
+			}
+		}
+	}
+	if references == 0 {
+		t.Errorf("no reference to a design document found in %s", dir)
+	}
+}
+
 var link = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 
 // brokenLinks returns "line: target" for each relative link of a page in dir that
