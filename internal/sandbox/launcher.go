@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"sync"
 	"syscall"
 	"unsafe"
 
@@ -73,6 +74,8 @@ func supervise(ctx context.Context, cmd *exec.Cmd, allowed capabilities, backgro
 	}
 	backgroundResult := make(chan error, 1)
 	go func() { backgroundResult <- background() }()
+	idle := make(chan struct{})
+	awaitIdle := sync.OnceFunc(func() { go closeWhenIdle(idle, child.Pid) })
 	for {
 		select {
 		case err := <-backgroundResult:
@@ -84,6 +87,12 @@ func supervise(ctx context.Context, cmd *exec.Cmd, allowed capabilities, backgro
 				return nil
 			}
 			_ = child.Signal(received) // SIGCHLD follows if it has exited
+			if received == unix.SIGTERM && isSandboxd(child) {
+				awaitIdle()
+			}
+		case <-idle:
+			_ = child.Kill() // or it has exited
+			return nil
 		case <-exited:
 			if hasExited, err := reap(child); hasExited {
 				return err

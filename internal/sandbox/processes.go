@@ -77,6 +77,10 @@ func (p process) isWorkload() bool {
 	if p.PID == 1 || p.PID == sandboxd || isPrefix || strings.HasPrefix(p.Command, helperName) {
 		return false
 	}
+	return p.isInContainer()
+}
+
+func (p process) isInContainer() bool {
 	return readProcFile(p.threads[0]+"/cgroup") == readProcFile("/proc/self/cgroup")
 }
 
@@ -155,9 +159,9 @@ func (set processSet) signal(signal syscall.Signal) {
 	}
 }
 
-// listWorkload lists /proc until it finds nothing new, because a daemon can fork and exit between a listing and its turn.
-func listWorkload() (processSet, error) {
-	workload := processSet{}
+// listProcesses lists /proc until it finds nothing new, because a daemon can fork and exit between a listing and its turn.
+func listProcesses(matches func(process) bool) (processSet, error) {
+	found := processSet{}
 	seen := map[int]bool{}
 	for range maxListings {
 		entries, err := os.ReadDir("/proc")
@@ -171,20 +175,20 @@ func listWorkload() (processSet, error) {
 				continue
 			}
 			seen[pid] = true
-			if p, isAlive := readProcess(pid); isAlive && p.isWorkload() {
-				workload[pid] = p
+			if p, isAlive := readProcess(pid); isAlive && matches(p) {
+				found[pid] = p
 			}
 		}
 		if len(seen) == seenBefore {
 			break
 		}
 	}
-	return workload, nil
+	return found, nil
 }
 
 // findUsers returns the processes that use dir or are known to have used it, and their ancestors, which could restart them.
 func findUsers(dir string, known processSet) (processSet, error) {
-	workload, err := listWorkload()
+	workload, err := listProcesses(process.isWorkload)
 	if err != nil {
 		return nil, err
 	}

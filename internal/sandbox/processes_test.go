@@ -7,13 +7,16 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // runHolder is a program that uses a directory in a way that a shell cannot. It closes its output once it does.
@@ -26,6 +29,8 @@ func runHolder(how, dir string) error {
 			fd, openErr := unix.Open(dir+"/file", unix.O_RDONLY|unix.O_CREAT, 0o644)
 			_, err = unix.Mmap(fd, 0, 1, unix.PROT_READ, unix.MAP_SHARED)
 			err = errors.Join(openErr, err, unix.Close(fd))
+		case "sandboxd":
+			err = actAsEndingSandboxd(dir)
 		}
 		if err := errors.Join(err, os.Stdout.Close()); err != nil {
 			return err
@@ -34,6 +39,21 @@ func runHolder(how, dir string) error {
 			_ = unix.Pause()
 		}
 	})
+}
+
+// actAsEndingSandboxd sends SIGTERM to the launcher, which it never exits on. With a path, it first completes an upload.
+func actAsEndingSandboxd(upload string) error {
+	signal.Ignore(unix.SIGTERM)
+	file, _ := os.Create(upload) // there is none for ""
+	defer file.Close()
+	if err := errors.Join(os.WriteFile("/proc/self/comm", []byte("sandboxd"), 0), unix.Kill(1, unix.SIGTERM)); err != nil {
+		return err
+	}
+	if file != nil {
+		await.SimulatedLatency(300 * time.Millisecond)
+		fmt.Println("uploaded")
+	}
+	return nil
 }
 
 // startRuntime runs a script in place of sandboxd, in a PID namespace whose volume contains the mount "app". The script
@@ -71,6 +91,12 @@ pause >>report
 grep -o -E '"(stopped|running|holder[^"]*)"|\{\}' report | xargs
 until test "$(cat /proc/[0-9]*/comm 2>&- | grep -e node -e holder -e sleep)" = holder; do :; done # zombies too
 `).exits(0, "stopped holder thread app holder mapping app {}\n")
+}
+
+func TestTheLauncherEndsSandboxdAsSoonAsThatHasNoWorkLeft(t *testing.T) {
+	startRuntime(t, `exec holder sandboxd ""`).exits(0, "")
+	startRuntime(t, `exec holder sandboxd upload`).exits(0, "uploaded\n")
+	startRuntime(t, `(sleep 0.3; echo cleaned up) & exec holder sandboxd ""`).exits(0, "cleaned up\n")
 }
 
 func TestABackgroundProcessOutlivesItsCommandAndItsOutput(t *testing.T) {
