@@ -19,6 +19,8 @@ type packFile struct {
 	dir    Dir
 	// cached is the file in Dir.Cache, or nil once that lacks anything that has been written.
 	cached *os.File
+	// committed gets the result of startCommit.
+	committed chan error
 }
 
 func createPack(ctx context.Context, dir Dir, name string) (*packFile, error) {
@@ -81,7 +83,8 @@ func (p *packFile) closeCached() {
 	}
 }
 
-func (p *packFile) commit(ctx context.Context) error {
+// startCommit completes the pack, and commits it in the background. After success, the caller must call awaitCommit.
+func (p *packFile) startCommit(ctx context.Context) error {
 	if err := p.write(ctx, p.index); err != nil {
 		return err
 	}
@@ -90,8 +93,22 @@ func (p *packFile) commit(ctx context.Context) error {
 		markChunks(p.cached, p.Pack, 0, int(p.Chunks))
 		p.closeCached()
 	}
+	p.index = nil
+	p.committed = make(chan error, 1)
+	go func() { p.committed <- p.file.Commit() }()
+	return nil
+}
+
+// awaitCommit returns only when the commit has ended, but cancels that with ctx.
+func (p *packFile) awaitCommit(ctx context.Context) error {
+	stop := context.AfterFunc(ctx, func() { p.cancel(context.Cause(ctx)) })
+	defer stop()
 	defer p.cancel(errEnded)
-	return p.call(ctx, p.file.Commit)
+	if err := <-p.committed; err != nil {
+		p.file.Abort()
+		return fmt.Errorf("writing the pack %s: %w", p.Name, err)
+	}
+	return nil
 }
 
 func (p *packFile) abort() {

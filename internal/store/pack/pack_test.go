@@ -362,9 +362,9 @@ func TestAWriterThatFailsAtAnyCallReturnsNoPacksAndLeavesNone(t *testing.T) {
 	errIO := errors.New("I/O error")
 	for failing := 1; ; failing++ {
 		f := &fixture{TB: t}
-		calls := 0
+		var calls atomic.Int64
 		f.hook = func(_ storagetest.Op, _ string, perform func() error) error {
-			if calls++; calls == failing {
+			if calls.Add(1) == int64(failing) {
 				return errIO
 			}
 			return perform()
@@ -374,7 +374,7 @@ func TestAWriterThatFailsAtAnyCallReturnsNoPacksAndLeavesNone(t *testing.T) {
 			_, _ = w.Put(t.Context(), noise(i, 300_000)) // Finish must fail even if the caller goes on
 		}
 		packs, err := w.Finish(t.Context())
-		if calls < failing {
+		if calls.Load() < int64(failing) {
 			check(t, err)
 			return
 		}
@@ -382,6 +382,27 @@ func TestAWriterThatFailsAtAnyCallReturnsNoPacksAndLeavesNone(t *testing.T) {
 		if !errors.Is(err, errIO) || len(packs) > 0 || len(f.memory.Files()) > 0 {
 			t.Fatalf("call %d failed; Finish returned %v, %v, and %d files are left", failing, packs, err, len(f.memory.Files()))
 		}
+	}
+}
+
+func TestAWriterFillsTheNextPackDuringAnUpload(t *testing.T) {
+	f := &fixture{TB: t}
+	mayEnd := make(chan struct{})
+	f.hook = func(op storagetest.Op, _ string, perform func() error) error {
+		if op == storagetest.Commit {
+			<-mayEnd
+		}
+		return perform()
+	}
+	w := f.writer(pack.WriterOptions{MaxBytes: pack.NoLimit, PackSize: 1 << 20})
+	for i := range 6 { // each pack takes three
+		_, err := w.Put(t.Context(), noise(i, 300_000))
+		check(t, err)
+	}
+	close(mayEnd)
+	w.Abort(t.Context())
+	if files := f.memory.Files(); len(files) > 0 {
+		t.Errorf("the abort has left %d files", len(files))
 	}
 }
 

@@ -99,7 +99,7 @@ func setOf(digests []Digest) map[Digest]bool {
 }
 
 func (r *Reader) readIndexes(ctx context.Context) error {
-	const parallelReads = 8
+	const parallelReads = 16
 	size := 0
 	for i := range r.packs {
 		p := &r.packs[i]

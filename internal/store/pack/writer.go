@@ -62,6 +62,7 @@ type Writer struct {
 	queue     queue // the chunks that are in no pack yet
 	finished  []Pack
 	current   *packFile // nil between packs
+	uploading *packFile // the pack before, which is committed while the current one is filled, or nil
 	pending   []byte    // the end of the current pack, which is not written yet
 	trees     heldChunks
 	scratch   []byte
@@ -278,11 +279,26 @@ func (w *Writer) commitLocked(ctx context.Context) error {
 	if err := w.flushLocked(ctx); err != nil {
 		return err
 	}
-	if err := w.current.commit(ctx); err != nil {
+	if err := w.awaitUploadLocked(ctx); err != nil {
 		return err
 	}
-	w.finished = append(w.finished, w.current.Pack)
-	w.current = nil
+	if err := w.current.startCommit(ctx); err != nil {
+		return err
+	}
+	w.uploading, w.current = w.current, nil
+	return nil
+}
+
+func (w *Writer) awaitUploadLocked(ctx context.Context) error {
+	p := w.uploading
+	if p == nil {
+		return nil
+	}
+	w.uploading = nil
+	if err := p.awaitCommit(ctx); err != nil {
+		return err
+	}
+	w.finished = append(w.finished, p.Pack)
 	return nil
 }
 
@@ -295,6 +311,9 @@ func (w *Writer) Finish(ctx context.Context) ([]Pack, error) {
 	}
 	if w.err == nil && w.current != nil {
 		w.err = w.commitLocked(ctx)
+	}
+	if w.err == nil {
+		w.err = w.awaitUploadLocked(ctx)
 	}
 	if w.err != nil {
 		return nil, w.err
@@ -315,6 +334,7 @@ func (w *Writer) Abort(ctx context.Context) {
 		w.current.abort()
 		w.current = nil
 	}
+	_ = w.awaitUploadLocked(ctx) // a pack that has failed is at most a leftover
 	for _, p := range w.finished {
 		if err := w.dir.Storage.Delete(ctx, w.dir.file(p.Name)); err != nil {
 			break
