@@ -3,13 +3,14 @@ package diff
 import (
 	"bufio"
 	"bytes"
-	"compress/zlib"
 	"context"
 	"encoding/binary"
 	"fmt"
 	"io"
 	"strings"
+	"sync"
 
+	"github.com/klauspost/compress/zlib"
 	textdiff "github.com/rogpeppe/go-internal/diff"
 
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
@@ -173,12 +174,22 @@ func writeLines(w *bufio.Writer, prefix string, text []byte) error {
 	return nil
 }
 
+// compressors have Git's level. A new one costs more than most files.
+var compressors = sync.OnceValue(func() *sync.Pool {
+	return &sync.Pool{New: func() any {
+		w, _ := zlib.NewWriterLevel(nil, zlib.BestSpeed) // the level is valid
+		return w
+	}}
+})
+
 // writeBinary writes the whole new content of a file, which is empty if it was deleted. Git checks the old and the new
 // content against their object IDs.
 func writeBinary(ctx context.Context, w *bufio.Writer, after worktree.Blob) error {
 	fmt.Fprintf(w, "GIT binary patch\nliteral %d\n", after.Size)
 	lines := &base85Writer{to: w}
-	compressed := zlib.NewWriter(lines)
+	compressed, _ := compressors().Get().(*zlib.Writer)
+	defer compressors().Put(compressed)
+	compressed.Reset(lines)
 	if err := after.Stream(ctx, compressed); err != nil {
 		return err
 	}
@@ -204,13 +215,14 @@ const (
 )
 
 func (w *base85Writer) Write(data []byte) (int, error) {
-	for i, c := range data {
-		w.pending = append(w.pending, c)
+	for rest := data; len(rest) > 0; {
+		n := min(len(rest), len(lineLengths)-len(w.pending))
+		w.pending, rest = append(w.pending, rest[:n]...), rest[n:]
 		if len(w.pending) < len(lineLengths) {
-			continue
+			break
 		}
 		if err := w.flush(); err != nil {
-			return i, err
+			return len(data) - len(rest), err
 		}
 	}
 	return len(data), nil
@@ -225,9 +237,11 @@ func (w *base85Writer) flush() error {
 		var group [4]byte
 		copy(group[:], w.pending[start:])
 		value := binary.BigEndian.Uint32(group[:])
-		for unit := uint32(85 * 85 * 85 * 85); unit > 0; unit /= 85 {
-			w.line = append(w.line, base85Digits[value/unit%85])
+		var digits [5]byte
+		for i := len(digits) - 1; i >= 0; i-- {
+			digits[i], value = base85Digits[value%85], value/85
 		}
+		w.line = append(w.line, digits[:]...)
 	}
 	w.pending = w.pending[:0]
 	w.line = append(w.line, '\n')

@@ -103,7 +103,7 @@ func (t *Tree) unfiltered(ctx context.Context, n *view.Node, filter string) (Blo
 // normalize follows crlf_to_git in Git's convert.c. The index takes precedence, because Git does not read a file again
 // that it has added, even if the attributes have changed since.
 func (t *Tree) normalize(ctx context.Context, n *view.Node, when normalization) (Blob, error) {
-	var stats textStats
+	stats := textStats{countsOnlyCRLF: when != ifText}
 	raw, err := t.hash(ctx, Blob{node: n, Size: n.Size}, &stats)
 	if err != nil || stats.crlf == 0 {
 		return raw, err
@@ -173,18 +173,27 @@ func (t *Tree) hash(ctx context.Context, b Blob, w io.Writer) (Blob, error) {
 
 // textStats counts what is written to it.
 type textStats struct {
+	// countsOnlyCRLF is several times as fast, but rules isBinary out.
+	countsOnlyCRLF bool
+
 	bytes [256]int64
 	crlf  int64
 	last  byte
 }
 
 func (s *textStats) Write(data []byte) (int, error) {
-	for _, c := range data {
-		s.bytes[c]++
-		if s.last == '\r' && c == '\n' {
-			s.crlf++
+	if len(data) == 0 {
+		return 0, nil
+	}
+	if s.last == '\r' && data[0] == '\n' {
+		s.crlf++
+	}
+	s.crlf += int64(bytes.Count(data, []byte("\r\n")))
+	s.last = data[len(data)-1]
+	if !s.countsOnlyCRLF {
+		for _, c := range data {
+			s.bytes[c]++
 		}
-		s.last = c
 	}
 	return len(data), nil
 }
