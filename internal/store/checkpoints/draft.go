@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -274,45 +276,51 @@ func (d *draft) trim(ctx context.Context, p portion, advance func(portion) error
 // linkWhole links the packs that are intact and used entirely, and returns the other portions. It links a few at a time,
 // soon after it has read them, because a prune may delete them.
 func (d *draft) linkWhole(ctx context.Context, portions []portion, advance func(portion) error) (rest []portion, _ error) {
-	var links []link
-	for _, p := range portions {
-		mayLink, err := d.mayLink(ctx, p)
+	rest = slices.DeleteFunc(slices.Clone(portions), portion.isWhole)
+	whole := slices.DeleteFunc(portions, func(p portion) bool { return !p.isWhole() })
+	for batch := range slices.Chunk(whole, storage.ParallelCalls) {
+		isIntact, err := verifyAll(ctx, batch)
 		if err != nil {
 			return nil, err
 		}
-		if !mayLink {
-			rest = append(rest, p)
-			continue
-		}
-		next := newLink(p.from.dir, p.pack, d.head)
-		d.packs = append(slices.Clip(d.packs), next.pack)
-		links = append(links, next)
-		if len(links) == storage.ParallelCalls {
-			if err := makeLinks(ctx, d.writer.Series.Packs(), links); err != nil {
+		var links []link
+		for i, p := range batch {
+			if !isIntact[i] { // another pack may have intact copies of its chunks
+				rest = append(rest, p)
+				continue
+			}
+			if err := d.checkRoom(p.pack.Size); err != nil {
 				return nil, err
 			}
-			links = nil
+			next := newLink(p.from.dir, p.pack, d.head)
+			d.packs = append(slices.Clip(d.packs), next.pack)
+			links = append(links, next)
+			if err := advance(p); err != nil {
+				return nil, err
+			}
 		}
-		if err := advance(p); err != nil {
+		if err := makeLinks(ctx, d.writer.Series.Packs(), links); err != nil {
 			return nil, err
 		}
 	}
-	return rest, makeLinks(ctx, d.writer.Series.Packs(), links)
+	return rest, nil
 }
 
-// mayLink is false for a damaged pack, because another pack may have intact copies of its chunks.
-func (d *draft) mayLink(ctx context.Context, p portion) (bool, error) {
-	if !p.isWhole() {
-		return false, nil
+// verifyAll reads the packs of all portions at once.
+func verifyAll(ctx context.Context, portions []portion) (isIntact []bool, _ error) {
+	isIntact = make([]bool, len(portions))
+	var reads errgroup.Group
+	for i, p := range portions {
+		reads.Go(func() error {
+			verdict, err := p.from.reader.Verify(ctx, p.pack.Name)
+			if err != nil {
+				return fmt.Errorf("reading the pack %s: %w", p.pack.Name, err)
+			}
+			isIntact[i] = verdict.IsIntact()
+			return nil
+		})
 	}
-	if err := d.checkRoom(p.pack.Size); err != nil {
-		return false, err
-	}
-	verdict, err := p.from.reader.Verify(ctx, p.pack.Name)
-	if err != nil {
-		return false, fmt.Errorf("reading the pack %s: %w", p.pack.Name, err)
-	}
-	return verdict.IsIntact(), nil
+	return isIntact, reads.Wait()
 }
 
 // rewrite copies the chunks of portions into new packs. They share those, because each small save leaves a pack that is
