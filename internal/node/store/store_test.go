@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"path/filepath"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/proxy"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 func TestCanceledCallsOnASlowVolumeFailNoOtherPod(t *testing.T) {
@@ -49,5 +51,19 @@ func TestAPodReachesOnlyItsNamespaceInABucket(t *testing.T) {
 	}
 	if got := read("ada", "../bob/id/file") + read("", "bob/id/file"); got != "" {
 		t.Errorf("it has read %q", got)
+	}
+}
+
+func TestAnOperationCountsItsCallsAndTheirBytes(t *testing.T) {
+	ctx, files := timing.Start(t.Context(), timing.Save), counted{&storagetest.Memory{}}
+	writeErr := storage.WriteFile(ctx, files, "file", []byte("content"))
+	_, readErr := storage.ReadFile(ctx, files, "file", 3)
+	_, listErr := files.ListAll(ctx, ".")
+	deleteErr := files.Delete(t.Context(), "file") // outside the operation
+	if err := errors.Join(writeErr, readErr, listErr, deleteErr); err != nil {
+		t.Fatal(err)
+	}
+	if r := timing.End(ctx); r.Requests != 3 || r.BytesRead != 3 || r.BytesWritten != 7 {
+		t.Errorf("the result is %+v", r)
 	}
 }

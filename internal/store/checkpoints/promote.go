@@ -74,7 +74,8 @@ type promotion struct {
 
 // store commits the packs of p.result, and returns the new head.
 func (p *promotion) store(ctx context.Context, head records.Record) (records.Record, error) {
-	fork, err := OpenChanges(ctx, Ref{Series: p.Series.Sibling(p.fork.ID), Number: p.fork.Checkpoint, Digest: p.fork.Root})
+	// These reads may use the node's cache, because checkComplete then looks for the result in the store.
+	fork, err := OpenChanges(ctx, Ref{Series: p.Series.Sibling(p.fork.ID), Number: p.fork.Checkpoint, Digest: p.fork.Root, CacheUse: pack.Prefer})
 	if err != nil {
 		return records.Record{}, asForkError(err)
 	}
@@ -85,7 +86,7 @@ func (p *promotion) store(ctx context.Context, head records.Record) (records.Rec
 	}
 	p.content.Changes = layer.Tree{Chunks: forkSource{fork.Changes.Chunks}, Root: fork.Checkpoint.Root}
 	if !head.IsFork() {
-		pinned, err := OpenChanges(ctx, Ref{Series: p.Series, Number: parent.Checkpoint, Digest: parent.Root, Head: &head})
+		pinned, err := OpenChanges(ctx, Ref{Series: p.Series, Number: parent.Checkpoint, Digest: parent.Root, Head: &head, CacheUse: pack.Prefer})
 		if err != nil {
 			return records.Record{}, err
 		}
@@ -191,7 +192,9 @@ func (p *promotion) merge(ctx context.Context, to pack.Sink) error {
 // checkComplete verifies that the packs of head contain every chunk of the result. Like a save, it does not read the
 // files that the workspace had already, unless their packs are marked as damaged.
 func (p *promotion) checkComplete(ctx context.Context, head records.Record) error {
-	in, err := newInspector(ctx, p.Series.Packs(), head.Packs)
+	packs := p.Series.Packs()
+	packs.CacheUse = pack.Refresh // with a cache, each pack's listings arrive with its index
+	in, err := newInspector(ctx, packs, head.Packs)
 	if err != nil {
 		return err
 	}

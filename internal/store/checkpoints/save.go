@@ -129,6 +129,9 @@ func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64
 		return records.Record{}, err
 	}
 	if isUnchanged := !checkpoint.Exists(); isUnchanged {
+		if len(added) == 0 && !head.NeedsNote(checkpoint.Note) {
+			return head, nil
+		}
 		note := checkpoint.Note
 		checkpoint = head.Newest().SameContent()
 		checkpoint.Note = note

@@ -67,6 +67,8 @@ type Result struct {
 	Steps []Step
 	// Requests counts the calls of the store.
 	Requests, BytesRead, BytesWritten int64
+	// Entries counts the visits of files and directories on the node's disk, in all walks.
+	Entries int64
 }
 
 // Took returns the time of the whole operation.
@@ -86,7 +88,7 @@ func (r Result) LogValue() slog.Value {
 	return slog.GroupValue(
 		slog.String("operation", string(r.Operation)), slog.Int64("milliseconds", r.Took().Milliseconds()),
 		slog.String("phases", strings.Join(steps, " ")), slog.Int64("requests", r.Requests),
-		slog.Int64("bytes_read", r.BytesRead), slog.Int64("bytes_written", r.BytesWritten),
+		slog.Int64("bytes_read", r.BytesRead), slog.Int64("bytes_written", r.BytesWritten), slog.Int64("entries", r.Entries),
 	)
 }
 
@@ -140,6 +142,11 @@ func CountRequest(ctx context.Context, bytesRead, bytesWritten int64) {
 		t.result.BytesRead += bytesRead
 		t.result.BytesWritten += bytesWritten
 	})
+}
+
+// CountEntries adds a walk.
+func CountEntries(ctx context.Context, visited int64) {
+	change(ctx, func(t *trace) { t.result.Entries += visited })
 }
 
 // End ends the last phase, and returns the operation that Start has begun.

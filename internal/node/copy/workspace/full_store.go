@@ -3,6 +3,8 @@ package workspace
 import (
 	"context"
 	"time"
+
+	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 )
 
 // fullStoreRetry is how long a save that did not fit waits at most for a sign that it does now.
@@ -16,10 +18,14 @@ type fullStore struct {
 	changed, free int64
 }
 
-// noteFull remembers a save that did not fit. It requires the workspace's turn.
-func (w *workspace) noteFull(ctx context.Context, changed int64) {
+// noteFull remembers a save that did not fit, unless it cannot measure that. It requires the workspace's turn.
+func (w *workspace) noteFull(ctx context.Context, layers stored.Layers) {
 	m := w.manager
-	if free, err := m.cfg.Store.FreeBytes(ctx, w.writer()); err == nil { // otherwise the next attempt is made
+	changed, err := m.cfg.Store.Compare(ctx, layers, w.currentParent())
+	if err != nil {
+		return
+	}
+	if free, err := m.cfg.Store.FreeBytes(ctx, w.writer()); err == nil {
 		w.lastFull = fullStore{failedAt: m.host.Clock.Now(), changed: changed, free: free}
 	}
 }

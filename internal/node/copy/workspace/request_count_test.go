@@ -95,6 +95,18 @@ func TestRoundTripsOfEachOperationDoNotDependOnTheNumberOfPacks(t *testing.T) {
 	}
 }
 
+func TestRoundTripsOfAPromotion(t *testing.T) {
+	t.Parallel()
+	inWorld(t, &sync.Map{}, func(w *world) {
+		p := w.openForPromotion()
+		p.announce(w.head().Number)
+		const save, readFork, storeMerged, complete = 5, 3, 5, 5
+		if trips := w.roundTripsOf(p.mustMount); len(trips) != save+readFork+storeMerged+complete {
+			w.Errorf("it takes the %d round trips %q", len(trips), trips)
+		}
+	})
+}
+
 func TestRestoreReadsEachByteOnceAndLeavesTheNextSaveNothingToRead(t *testing.T) {
 	t.Parallel()
 	inWorld(t, &sync.Map{}, func(w *world) {

@@ -126,7 +126,7 @@ func (w *workspace) savePresent(ctx context.Context) error {
 		return err
 	}
 	defer layers.Close()
-	_, err = w.save(ctx, layers, undoSave, "")
+	_, err = w.save(ctx, layers, finalSave, "")
 	return err
 }
 

@@ -24,8 +24,6 @@ const (
 	requestedSave
 	// finalSave saves a read-only copy, and so needs no freeze. It also needs the store's confirmation.
 	finalSave
-	// undoSave is the same before a rewind. An automatic checkpoint serves for that, because the rewind keeps it.
-	undoSave
 )
 
 // Save saves the workspace whose copy has this ID, and returns its newest checkpoint, which has the note unless that is
@@ -108,11 +106,17 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 		return grant.Checkpoint{}, err
 	}
 	defer endTurn()
-	compare := w.newComparison(layers)
+	o := stored.SaveOptions{ReadOnly: kind == finalSave, Note: note, Automatic: kind == periodicSave}
 	// The store may hang, so new changes are reported before it is read. That needs a parent which is certain, because a
 	// comparison deletes the indexes of all others. If it is not, the copy already counts as unsaved.
 	parentIsCertain := w.currentStatus().UnsavedSince.IsZero()
-	if parentIsCertain {
+	// A caller usually has changes, and the capture finds them without a second walk. But the first walk reads all inodes
+	// from the disk, which must not happen while writes are frozen.
+	skipsComparison := parentIsCertain && kind == requestedSave && w.hasCompared
+	compare := w.newComparison(layers)
+	if skipsComparison {
+		w.reportUnsaved()
+	} else if parentIsCertain {
 		changed, err := compare(ctx) // the second call returns the same result
 		isIdle := err == nil && changed == 0 && kind == periodicSave
 		if isIdle && !w.isReadDue() {
@@ -120,12 +124,15 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 		}
 	}
 	head, headErr := w.readFencedHead(ctx)
+	if skipsComparison && headErr == nil && !head.IsSuperseded() {
+		return w.commit(ctx, head, layers, o)
+	}
 	changed, compareErr := compare(ctx)
 	unchanged := compareErr == nil && changed == 0
 	switch {
 	case unchanged && headErr == nil:
 		w.markSaved()
-		if kind == periodicSave || kind == undoSave {
+		if kind != requestedSave { // a release or a rewind keeps an automatic checkpoint without a commit of its own
 			return head.Checkpoint(), nil
 		}
 		return w.markRequested(ctx, head, note)
@@ -142,16 +149,8 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	if w.isStillFull(ctx, changed) {
 		return grant.Checkpoint{}, storage.ErrFull
 	}
-	o := stored.SaveOptions{
-		Changes: changed, ReadOnly: kind == finalSave || kind == undoSave, Note: note, Automatic: kind == periodicSave,
-		Progress: w.reportProgress(grant.Progress{}),
-	}
-	checkpoint, err := w.commit(ctx, head, layers, o)
-	w.lastFull = fullStore{}
-	if errors.Is(err, storage.ErrFull) {
-		w.noteFull(ctx, changed)
-	}
-	return checkpoint, err
+	o.Changes = changed
+	return w.commit(ctx, head, layers, o)
 }
 
 // newComparison returns a function that compares the copy with its parent, and reports any changes in the status. It
@@ -169,7 +168,7 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 			return changed, err
 		}
 		timing.Enter(ctx, timing.Compare)
-		compared = true
+		compared, w.hasCompared = true, true
 		parent = current
 		changed, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
 		if changed > 0 {
@@ -182,15 +181,23 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 // commit stores the changes on top of head.
 func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored.Layers, o stored.SaveOptions) (grant.Checkpoint, error) {
 	timing.Enter(ctx, timing.Capture)
-	head, err := head.Save(ctx, layers, o)
+	o.Progress = w.reportProgress(grant.Progress{})
+	saved, err := head.Save(ctx, layers, o)
+	w.lastFull = fullStore{}
+	if errors.Is(err, storage.ErrFull) {
+		w.noteFull(ctx, layers)
+	}
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}
-	checkpoint := w.noteSave(head)
-	if o.Automatic {
-		return checkpoint, nil
+	if saved.Number() != head.Number() {
+		w.noteSave(saved)
 	}
-	return w.markRequested(ctx, head, o.Note) // the files may have turned out equal to an automatic checkpoint
+	w.markSaved()
+	if o.Automatic || o.ReadOnly {
+		return saved.Checkpoint(), nil
+	}
+	return w.markRequested(ctx, saved, o.Note) // the files may have turned out equal to an automatic checkpoint
 }
 
 // markRequested ends a requested save whose content is the newest checkpoint of head, and returns its result.

@@ -69,6 +69,8 @@ type workspace struct {
 
 	// mayNeedPrune is true from a restart, or a commit after which a prune is due, until a prune has ended by itself.
 	mayNeedPrune bool
+	// hasCompared is true once a save has walked the copy.
+	hasCompared bool
 	// lastFull is the zero value unless the last commit has failed because the store was full.
 	lastFull fullStore
 

@@ -145,6 +145,7 @@ func takeFrom(e, was *format.Entry, c format.Change) {
 	e.Covers, e.Same = was.Covers, was.Same
 	if !e.IsDir() {
 		e.Target, e.Xattrs, e.Stored = was.Target, was.Xattrs, was.Stored
+		e.Inode.LacksOrigin = was.Inode.LacksOrigin
 	}
 }
 

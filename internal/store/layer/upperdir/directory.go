@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
 	"github.com/datalayer/node-mounts/internal/store/table"
+	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
 // directory reads a layer from the disk. It skips what vanishes meanwhile.
@@ -76,13 +77,16 @@ func newUpper(s Stack) *directory {
 // walk passes all entries to visit. The further names of a file carry no attributes, as in a tree: a tenant can create
 // many of them for a few bytes each.
 func (d *directory) walk(ctx context.Context, visit format.Sink) error {
+	var visited int64
 	defer func() {
+		timing.CountEntries(ctx, visited)
 		if d.hasSlot {
 			d.slots.Release(1)
 		}
 	}()
 	isSeen := table.NewDense[bool](d.tables)
 	return d.open(ctx, "").Each(func(e *format.Entry) error {
+		visited++
 		if e.Link == 0 {
 			return visit(e)
 		}
@@ -326,6 +330,7 @@ func (d *directory) load(e *format.Entry) error {
 func (d *directory) loadXattrs(e *format.Entry, path string) error {
 	buf := d.buf[:format.MaxXattrs] // the kernel allocates as much
 	n, err := unix.Llistxattr(path, buf)
+	e.Inode.LacksOrigin = n == 0 && err == nil && !e.IsDir()
 	if n <= 0 || err != nil {
 		return format.PathError("listxattr", e.Key, err)
 	}

@@ -65,7 +65,7 @@ func (s *saver) captureLive(ctx context.Context, next format.Sink) error {
 	defer early.close()
 	l := &liveCapture{saver: s, early: early, spool: &spool{file: s.newScratchFile(), next: next}}
 	defer l.spool.file.close()
-	if err := l.fillSpool(ctx); err != nil {
+	if err := l.fillSpool(ctx); err != nil || !s.hasFoundChanges {
 		return err
 	}
 	return l.spool.drain(ctx)
@@ -112,6 +112,9 @@ func (l *liveCapture) awaitWrites(ctx context.Context) (time.Time, error) {
 }
 
 func (l *liveCapture) runEarlyPass(ctx context.Context) error {
+	if err := l.measure(ctx); err != nil { // for the total of the progress
+		return err
+	}
 	start, err := l.awaitWrites(ctx)
 	if err != nil {
 		return err
@@ -124,7 +127,9 @@ func (l *liveCapture) runEarlyPass(ctx context.Context) error {
 func (l *liveCapture) spoolEntries(ctx context.Context, unreadLimit int64) error {
 	var unread int64
 	return l.walkStill(ctx, func(upper *directory, e *format.Entry) error {
-		if e.Change == format.Changed && !l.early.knowsNoXattrs(e) {
+		if l.early.knowsNoXattrs(e) {
+			e.Inode.LacksOrigin = true
+		} else if e.Change == format.Changed {
 			if err := upper.load(e); err != nil {
 				return err
 			}

@@ -35,7 +35,7 @@ type index struct {
 	lookup *reader
 }
 
-// indexVersion must change whenever appendRecord does.
+// indexVersion must change whenever appendRecord does, except for a new flag whose absence is safe.
 const indexVersion = "node-mounts index 1\n"
 
 // openIndex returns the index of the tree with that root, or nil if dir contains no intact one. It removes all other
@@ -253,6 +253,7 @@ func indexRestored(ctx context.Context, upper *directory, restored layer.Tree, w
 			return errNotRestored
 		}
 		e.Covers, e.Same = was.Covers, was.Same
+		e.Inode.LacksOrigin = !e.IsDir()
 		if e.HasContent() {
 			e.Stored = was.Stored
 		}

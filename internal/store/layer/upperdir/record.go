@@ -18,6 +18,7 @@ import (
 const (
 	recordSame = 4 << iota
 	recordRepeated
+	recordLacksOrigin
 )
 
 // appendRecord names the entry's parent by the length of its key, which is a prefix of the previous record's.
@@ -29,6 +30,9 @@ func appendRecord(b []byte, e *format.Entry) []byte {
 	}
 	if e.Repeated {
 		flags |= recordRepeated
+	}
+	if e.Inode.LacksOrigin {
+		flags |= recordLacksOrigin
 	}
 	b = format.AppendString(format.AppendNumbers(b, uint64(len(parent))), name)
 	b = format.AppendNumbers(b, flags, uint64(e.Change), uint64(e.Mode), e.Link)
@@ -155,6 +159,7 @@ func (r *reader) key() string {
 func (r *reader) attributes() *format.Entry {
 	flags := r.number()
 	e := &format.Entry{Covers: format.Coverage(flags % recordSame), Same: flags&recordSame != 0, Repeated: flags&recordRepeated != 0}
+	e.Inode.LacksOrigin = flags&recordLacksOrigin != 0
 	e.Change = format.Change(r.number())
 	e.Mode = uint32(r.number())
 	e.Link = uint64(r.number())

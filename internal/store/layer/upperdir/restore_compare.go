@@ -105,22 +105,27 @@ func (r *restorer) removeDiffering(ctx context.Context, chunks pack.Source) erro
 
 // announce passes the chunks of a file to want. It leaves damage to the read of that file.
 func (r *restorer) announce(ctx context.Context, e *format.Entry, want func(pack.Digest)) error {
+	err := r.eachExtent(ctx, e, func(x format.Extent) { want(x.Digest) })
+	if errors.Is(err, layer.ErrDamaged) {
+		return nil
+	}
+	return err
+}
+
+func (r *restorer) eachExtent(ctx context.Context, e *format.Entry, visit func(format.Extent)) error {
 	if !e.HasContent() {
 		return nil
 	}
 	err := r.tree.Extents(ctx, e, func(x format.Extent) error {
-		want(x.Digest)
+		visit(x)
 		return nil
 	})
-	if errors.Is(err, layer.ErrDamaged) {
-		return nil
-	}
 	return format.PathError("read", e.Key, err)
 }
 
 // keep makes an entry that stays like one that has just been created.
 func (r *restorer) keep(onDisk *format.Entry) error {
-	if onDisk.Is(format.TypeWhiteout) {
+	if onDisk.Is(format.TypeWhiteout) || onDisk.Inode.LacksOrigin {
 		return nil
 	}
 	if onDisk.IsDir() { // its new entries would inherit a default ACL
@@ -155,19 +160,22 @@ func CheckRestore(ctx context.Context, present pack.Digest, to layer.Tree, s Sta
 		return err
 	}
 	r := &restorer{RestoreOptions: o, stack: s, tree: tree, owner: format.NewOwnerMap(tree.Header, o.Owner)}
+	needed := table.NewDense[format.Extent](s.Tables)
+	var count uint64
 	err = pack.Prefetch(ctx, to.Chunks, func(want func(pack.Digest)) error {
-		return r.eachChanging(ctx, undo, func(e *format.Entry) error { return r.announce(ctx, e, want) })
+		return r.eachChanging(ctx, undo, func(e *format.Entry) error {
+			return r.eachExtent(ctx, e, func(x format.Extent) {
+				want(x.Digest)
+				needed.Set(count, x)
+				count++
+			})
+		})
 	})
-	if err != nil {
-		return err
+	var buf []byte
+	for i := uint64(0); i < count && err == nil; i++ {
+		buf, err = tree.ReadExtent(ctx, needed.Get(i), buf)
 	}
-	return r.eachChanging(ctx, undo, func(e *format.Entry) error {
-		if !e.HasContent() {
-			return nil
-		}
-		err := e.Content(func(int64, []byte) error { return nil })
-		return format.PathError("read", e.Key, err)
-	})
+	return err
 }
 
 // eachChanging visits the entries of the tree that a restore would create, and those of present that it would remove. It

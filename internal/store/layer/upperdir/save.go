@@ -28,6 +28,9 @@ type SaveOptions struct {
 	IndexDir string
 	// Changes, unless it is 0, is what [Changes] has just returned. Save then does not walk the directory for that again.
 	Changes int64
+	// ExpectsFewChanges omits that estimate if there is an index. A small save then walks the directory only once, but
+	// freezes it even if nothing has changed.
+	ExpectsFewChanges bool
 	// Freeze may be nil only if nothing can write to the mount. The save then needs no space on the node.
 	Freeze *Freeze
 	// Reserve is called with the total size of the temporary files and the new index, in steps of at least 1 MiB,
@@ -56,8 +59,10 @@ func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (layer.Resu
 	sv.space.reserve = sv.reserve
 	sv.index = openIndex(o.IndexDir, o.Parent, s.Tables)
 	defer sv.index.close()
-	if err := sv.measure(ctx); err != nil || sv.Changes == 0 {
-		return layer.Result{}, err
+	if needsEstimate := !o.ExpectsFewChanges || sv.index == nil; needsEstimate {
+		if err := sv.measure(ctx); err != nil || sv.Changes == 0 {
+			return layer.Result{}, err
+		}
 	}
 	result, err := sv.save(ctx)
 	result.Paused = sv.paused
@@ -78,6 +83,8 @@ type saver struct {
 	paused  time.Duration
 	// repairsParent is set if the sink has lacked chunks of the parent. An equal tree is then worth committing.
 	repairsParent bool
+	// hasFoundChanges is the result of the last walkStill.
+	hasFoundChanges bool
 }
 
 func (s *saver) newComparison() *comparison {
@@ -111,7 +118,7 @@ func (s *saver) save(ctx context.Context) (layer.Result, error) {
 		nextIndex.add(e)
 		return tree.Add(ctx, format.ResolveAbsent(e))
 	})
-	if err != nil {
+	if err != nil || !s.hasFoundChanges {
 		return layer.Result{}, err
 	}
 	result, err := tree.Finish(ctx)
@@ -152,6 +159,7 @@ func (s *saver) walkStill(ctx context.Context, visit func(upper *directory, e *f
 	c.upper.omitted = s.Omitted
 	err := c.run(ctx, func(e *format.Entry) error { return visit(c.upper, e) })
 	s.repairsParent = s.repairsParent || c.isStoreIncomplete
+	s.hasFoundChanges = c.changed > 0
 	return err
 }
 

@@ -32,7 +32,7 @@ type Head struct {
 
 // SaveOptions configures Head.Save.
 type SaveOptions struct {
-	// Changes is what Store.Compare has just returned, or 0.
+	// Changes is what Store.Compare has just returned. It is 0 if the caller has not compared, and expects few changes.
 	Changes int64
 	// ReadOnly is true if nothing can write to the copy. The save then needs no freeze, and no space on the node.
 	ReadOnly bool
@@ -171,7 +171,7 @@ func (h Head) write(ctx context.Context, to pack.Sink, parent pack.Digest, from 
 	var checkpoint records.Checkpoint
 	options := upperdir.SaveOptions{
 		Header: layer.Header{Base: h.writer.Base, Owner: h.writer.Owner}, Parent: parent, IndexDir: from.IndexDir(),
-		Changes: o.Changes, Progress: o.Progress,
+		Changes: o.Changes, ExpectsFewChanges: o.Changes == 0, Progress: o.Progress,
 		Omitted: func(path string, why layer.Reason) {
 			checkpoint.Omitted = fmt.Sprintf("%.100q was omitted because %s", path, why)
 		},

@@ -101,6 +101,8 @@ type Inode struct {
 	Number    uint64
 	Ctime     int64 // in nanoseconds
 	Allocated int64 // in bytes
+	// LacksOrigin is set for a file that is known not to have XattrOrigin.
+	LacksOrigin bool
 }
 
 // Loss describes the entries of a directory that a tree has lost.
