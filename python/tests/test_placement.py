@@ -1,4 +1,4 @@
-"""Where sandboxes start, among ten simulated nodes. The clients have the rights of examples/coding-agent."""
+"""Which warm Pod a call takes, among ten simulated nodes. The clients have the rights of examples/coding-agent."""
 
 import asyncio
 import secrets
@@ -13,9 +13,10 @@ from cluster import NAMESPACE, REPOSITORY, Cluster, Json, adas, until
 from k8s_agent_sandbox.models import SandboxdInClusterConnectionConfig
 from kubernetes import config
 from kubernetes_asyncio import config as async_config
+from repository import URL, Repository
 from warm_pool import HINT, NODES, READY, WarmPool
 
-from node_mounts import NoSpaceError, WaitTimeoutError, Workspace
+from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
 from node_mounts._sync import run_blocking
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
@@ -204,8 +205,9 @@ def hint_of(sandboxes: SandboxClient, warm: WarmPool, monkeypatch: pytest.Monkey
     """Returns the node that a resume would ask for, for a workspace that was last on the first node."""
     asleep(sandboxes, warm)
 
-    async def intercept(_: Api, resource: object, metadata: Json, spec: Json) -> None:
-        raise ClaimedError(warm.nodes.get(metadata["annotations"].get(HINT)))
+    async def intercept(_: Api, resource: object, metadata: Json, spec: Json, dry_run: str = "") -> None:
+        if not dry_run:
+            raise ClaimedError(warm.nodes.get(metadata["annotations"].get(HINT)))
 
     def resume(client: SandboxClient = sandboxes, **options: Any) -> str | None:
         with pytest.raises(ClaimedError) as claimed:
@@ -261,3 +263,64 @@ def test_an_account_needs_none_of_the_rights_for_the_hint(served: Cluster, warm:
     for right in rights:
         start(new_client(served, add_account(served, without=[right])), warm).terminate()
     assert warm.hints == [None, None, None, None, NODES[3]]
+
+
+def test_a_mistake_that_the_client_can_see_takes_no_warm_pod(
+    sandboxes: Any, warm: WarmPool, repository: Repository
+) -> None:
+    app = Workspace("app", warm.name, size="16Mi")
+    for reason, mounts in (
+        ("RefNotFound", [app, Git("code", URL, "no-such-branch")]),
+        ("WorkspaceNotFound", [Workspace("app", "absent")]),
+        ("Invalid: scratch: size", [app, Empty("scratch", size="1Ki")]),
+    ):
+        with pytest.raises(NodeMountsError, match=reason):
+            sandboxes.create_sandbox(warm.name, mounts=mounts)
+    assert warm.assigned == warm.claims() == []
+
+
+def test_a_refused_call_deletes_only_the_workspace_that_it_has_created(
+    served: Cluster, sandboxes: Any, warm: WarmPool
+) -> None:
+    start(sandboxes, warm, "-old").terminate()
+    workspaces = [Workspace(name, f"{warm.name}-{name}", size="16Mi") for name in ("old", "new")]
+    with pytest.raises(PolicyDeniedError):
+        sandboxes.create_sandbox(warm.name, mounts=[*workspaces, Home("other", "home/users/bob")])
+    names = [o["metadata"]["name"] for o in served.objects("workspaces") if warm.name in o["metadata"]["name"]]
+    assert names == [adas(f"{warm.name}-old")]
+
+
+def test_the_requests_of_each_call_of_a_turn(
+    served: Cluster, sandboxes: Any, warm: WarmPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The blocking client makes them one after the other. Conflicts and waits add some, so the best turn counts."""
+    expected = {"resume": 11, "checkpoint": 8, "rewind": 2, "terminate": 14}
+    requests: list[str] = []
+    fewest: dict[str, int] = {}
+
+    async def record(api: Api, *args: Any, send: Any = Api.request, **options: Any) -> Any:
+        if "field_selector" not in options:  # which starts a wait
+            requests.append(args[1])
+        return await send(api, *args, **options)
+
+    def count(name: str, call: Callable[..., Any], *args: Any) -> Any:
+        requests.clear()
+        result = call(*args)
+        fewest[name] = min(len(requests), fewest.get(name, len(requests)))
+        return result
+
+    def request_rewind(sandbox: Any) -> None:
+        """The sandbox's own method would first run a command, and the simulated node cannot rewind."""
+        with pytest.raises(NodeMountsError, match="CheckpointNotFound"):
+            run_blocking(sandbox._session._call(60).history.rewind(warm.name, 999, "ada"))
+
+    asleep(sandboxes, warm)
+    monkeypatch.setattr(Api, "request", record)
+    for _ in range(10):
+        sandbox = count("resume", start, sandboxes, warm)
+        count("checkpoint", sandbox.checkpoint)
+        count("rewind", request_rewind, sandbox)
+        count("terminate", sandbox.terminate)
+        if fewest == expected:
+            return
+    assert fewest == expected

@@ -102,6 +102,15 @@ type desiredMount struct {
 	// secretCopy is that of the Secret that the spec names, if secretCopyReconciler decides how it is used.
 	secretCopy secret.Copy
 	use        secretUse
+	// lacksSibling is true if another mount of its request is refused or postponed.
+	lacksSibling bool
+}
+
+// opensNewWorkspace reports whether the mount is the first one of a sandbox's workspace. That waits for the rest of its
+// request, so that a refused call can delete the workspace, or give it another base.
+func (m desiredMount) opensNewWorkspace() bool {
+	w := m.spec.workspace
+	return w != nil && !w.Opened() && m.spec.object.Spec.Pods.SandboxClaim != ""
 }
 
 // doesWithoutSecret reports whether the mount is granted and reported as usual although its Secret could not be copied.
@@ -160,6 +169,7 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desiredStat
 		specs[i] = s.admitOrKeep(pod, spec, desired.discards)
 	}
 	homes, homesPending := homesOf(specs, granted)
+	incomplete := map[string]bool{} // by request
 	for _, spec := range specs {
 		if spec.needsOtherHome() {
 			if len(homes) == 0 || slices.Contains(homes, spec.cleaned.Source) {
@@ -171,7 +181,12 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desiredStat
 		desired.required[spec.request] = append(desired.required[spec.request], spec.Target)
 		if s.addMount(ctx, pod, spec, targetOwners, &desired) {
 			targetOwners[spec.cleaned.Target] = spec.describeOwner(spec.cleaned.Target)
+		} else {
+			incomplete[spec.request] = true
 		}
+	}
+	for i, m := range desired.mounts {
+		desired.mounts[i].lacksSibling = incomplete[m.Request]
 	}
 	return desired, nil
 }
@@ -378,11 +393,17 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []grant.Mount) {
 	credentials := s.credentials.forPod(pod)
 	current := s.managedMounts(pod)
-	copying := map[string]bool{} // by request
+	lacksSecret := func(m desiredMount) bool {
+		return m.secretCopy.Original != "" && !m.use.synced && !m.doesWithoutSecret()
+	}
+	copying, refused := map[string]bool{}, map[string]bool{} // by request
 	for _, m := range desired {
 		awaitsFirstSync := m.secretCopy.Original != "" && m.use == secretUse{}
 		if awaitsFirstSync && !containsMount(current, m.Mount) {
 			copying[m.Request] = true
+		}
+		if m.lacksSibling || lacksSecret(m) {
+			refused[m.Request] = true
 		}
 	}
 	for _, m := range desired {
@@ -390,8 +411,8 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 			continue
 		}
 		lacksCredentials := m.managedSecret && !credentials[m.Secret].exists
-		lacksSecret := m.secretCopy.Original != "" && !m.use.synced && !m.doesWithoutSecret()
-		waiting := copying[m.Request] || lacksCredentials || lacksSecret
+		awaitsSiblings := refused[m.Request] && m.opensNewWorkspace()
+		waiting := copying[m.Request] || lacksCredentials || lacksSecret(m) || awaitsSiblings
 		if !waiting || keepsMount(current, m.Mount) {
 			mounts = append(mounts, m.Mount)
 		}

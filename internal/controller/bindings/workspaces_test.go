@@ -80,6 +80,26 @@ func emptyUpTo(size string) v1alpha1.Rule {
 	return v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse(size))}}
 }
 
+func TestTheNewWorkspaceOfASandboxWaitsForItsWholeRequest(t *testing.T) {
+	for _, record := range []int64{0, 2} {
+		f := newFixture(t)
+		pod, _ := f.createClaimedPod("desk")
+		f.reportWorkspace().Status.Record = record
+		f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}})
+		app := v1alpha1.Mount{Target: "app", Workspace: &v1alpha1.WorkspaceSource{Name: "work"}}
+		o := f.createObject("desk", v1alpha1.PodSelector{SandboxClaim: "desk"}, app, home("ada"))
+		f.update(o, func() { o.Spec.User = "ada" })
+		f.reconcile(f.claims, pod)
+		if wasOpened := record > 0; wasOpened {
+			f.expectGrant(pod, "app")
+		} else {
+			f.expectRefused(pod, o, denied, "ada")
+		}
+		f.update(o, func() { o.Spec.Mounts = o.Spec.Mounts[:1] })
+		f.expectGrant(pod, "app")
+	}
+}
+
 func TestAWorkspaceDoesNotCarryItsSizeToAnotherPolicyRuleOrRepository(t *testing.T) {
 	for name, lower := range map[string]func(*fixture, *v1alpha1.Workspace){
 		"policy": func(f *fixture, w *v1alpha1.Workspace) {

@@ -134,6 +134,10 @@ def ready_condition(o: Json) -> Json:
     return {"status": "Unknown", "reason": "WaitingForController", "message": "waiting for the controller"}
 
 
+def is_observed(o: Json) -> bool:
+    return bool(ready_condition(o)["reason"] != "WaitingForController")
+
+
 def find_condition(o: Json, kind: str, status: str) -> Json:
     """Returns the condition of this kind if it has this status, or else an empty object."""
     conditions = o.get("status", {}).get("conditions", [])
@@ -202,15 +206,14 @@ class Api:
             return await self.list(resource, namespace, "")
         return tuple(selected["items"])
 
-    async def create(self, resource: Resource, metadata: Json, spec: Json) -> Json:
+    async def create(self, resource: Resource, metadata: Json, spec: Json, **options: Any) -> Json:
         body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, "spec": spec}
-        return await self._custom("create", resource, metadata["namespace"], body)
+        return await self._custom("create", resource, metadata["namespace"], body, **options)
 
     async def check_store(self, namespace: str) -> None:
         """Raises KindDisabled if the namespace is known to have no store. It changes nothing."""
-        body = {"apiVersion": WORKSPACES.api_version, "kind": WORKSPACES.kind, "metadata": {"name": STORE_CHECK_NAME}}
         with suppress(ApiError):
-            await self._custom("create", WORKSPACES, namespace, body | {"spec": {}}, dry_run="All")
+            await self.create(WORKSPACES, {"namespace": namespace, "name": STORE_CHECK_NAME}, {}, dry_run="All")
 
     async def update(self, resource: Resource, o: Json, metadata: Json, spec: Json) -> Json:
         """Applies a JSON merge patch to this version of the object, or fails with Conflict."""

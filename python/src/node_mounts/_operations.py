@@ -102,6 +102,19 @@ class Operations:
         wait = await self._request(await self._scope(into, user, "into"), mounts, may_have_bindings=True)
         return await wait()
 
+    async def check_for_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> None:
+        """Raises what `request_in_new` would, for a claim that is not created yet. Both use the same commits."""
+        scope = claim_scope(claim, {"policy": self.policy, "user": user})
+        for mount in mounts:
+            if isinstance(mount, Workspace):
+                await self.workspaces.check_mount(mount, scope.namespace)
+        call, _ = await self._entries(scope, mounts, ())
+        if user is not None:  # an author's request names the Pod
+            metadata = {"namespace": scope.namespace, "name": suffixed_name(scope.owner["name"], "check")}
+            spec = scope.access | {"pods": scope.pods, "mounts": list(call.values())}
+            with naming_arguments(mounts, list(call)):
+                await self.api.create(BINDINGS, metadata, spec, dry_run="All")
+
     async def request_in_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> Wait:
         """Requests mounts for a claim that the caller has just created, with six fewer reads than `mount` needs."""
         scope = claim_scope(claim, await find_access(self.api, self.policy, user))

@@ -56,7 +56,7 @@ class Workspaces:
     async def is_opened(self, name: str, namespace: str) -> bool:
         """Reports whether a node is known to have had the workspace, whose base is then final."""
         o = await self._find(ObjectName(name), namespace)
-        return o is not None and any(key in o["status"] for key in ("record", "lostRecord", "adopted"))
+        return o is not None and was_opened(o)
 
     async def is_retained(self, name: str, namespace: str) -> bool:
         """Reports whether a deleted workspace of this name is known to have retained data."""
@@ -271,6 +271,10 @@ class Workspaces:
             check_owner(o, names, "workspace")
             return o
         return None
+
+
+def was_opened(o: Json) -> bool:
+    return any(key in o["status"] for key in ("record", "lostRecord", "adopted"))
 
 
 def is_temporary(spec: Json) -> bool:

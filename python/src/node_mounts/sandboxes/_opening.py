@@ -15,10 +15,10 @@ from k8s_agent_sandbox.constants import CLIENT_REQUEST_TIME_ANNOTATION, CREATED_
 
 from .._api import BINDINGS, CLAIMS, RETRY_INTERVAL, Api, unless_not_found
 from .._bindings import Binding
-from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
+from .._errors import ApiError, MountError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
 from .._input import deadline_after
 from .._keys import Keys
-from .._mounts import Workspace, generated_names
+from .._mounts import generated_names
 from .._object_names import Names
 from .._operations import Operations
 from .._retained import until_deleted
@@ -30,7 +30,7 @@ from ._owners import bindings_of, check_user, not_this_users
 from ._placement import Placement
 from ._request import IDLE_LABEL, STARTING_LABEL, IfExists, Request, idle_timeout_of, is_copy
 from ._session import Session
-from ._temporary import delete_generated
+from ._temporary import delete_generated, delete_unopened
 from ._update import NeedsOtherPodError, Update, check_can_join
 
 # How often a call starts, if other calls keep deleting its claim or changing its mounts.
@@ -170,9 +170,11 @@ class Opening:
     async def _create(self) -> Session | None:
         """Returns None if another call has come first."""
         request = self._request
-        for mount in request.mounts:
-            if isinstance(mount, Workspace):  # a workspace that was deleted must not use up a warm Pod
-                await self._call(self._remaining()).workspaces.check_mount(mount, request.namespace)
+        call = self._call(self._remaining())
+        is_wake = request.if_exists is IfExists.JOIN
+        if request.mounts and not is_wake:  # a mistake must not use up a warm Pod
+            planned = {"metadata": {"namespace": request.namespace, "name": request.name, "uid": self._id}}
+            await call.check_for_new(planned, Session(self._call, planned, request).named(request.mounts), request.user)
         if not (claim := await self._create_claim()):
             return None
         self._placement.note_created(claim)
@@ -180,7 +182,7 @@ class Opening:
         self._use(session)
         if request.mounts:
             await self._until_mountable(session)
-            self._until_mounted = await session.request_first_mounts(request.mounts, self._remaining())
+            self._until_mounted = await session.request_first_mounts(call, request.mounts)
         return session
 
     async def _until_mountable(self, session: Session) -> None:
@@ -318,13 +320,15 @@ class Opening:
         try:
             while (claim := await self._find(api)) and self._may_release(claim):
                 generated = self._generated_workspaces(claim)
-                bindings = await bindings_of(api, claim) if generated else []
+                named = set(self._workspaces().values()) - set(generated) if isinstance(cause, MountError) else set()
+                bindings = await bindings_of(api, claim) if generated or named else []
                 if not await api.delete(CLAIMS, claim, same="resourceVersion"):
                     continue
                 cause.add_note(f"The SandboxClaim {self._request.name} was released.")
                 for binding in bindings:  # its templates could still create the workspaces
                     await api.delete(BINDINGS, binding.object)
                 await delete_generated(self._call(PURGE_TIMEOUT).api, self._request.namespace, generated)
+                await delete_unopened(api, claim, named)
                 return
         except Exception as error:
             cause.add_note(f"A SandboxClaim or a temporary workspace may stay until it expires: {error}")

@@ -292,10 +292,13 @@ class Session:
         added = {mount.target: mount.to_dict() for mount in mounts}
         await self._keys.allow(self._call(timeout).api, self._workdir_workspace(), added)
 
+    def named(self, mounts: Sequence[Mount]) -> list[Mount]:
+        return with_names(mounts, self.name_seed, self.user, self.names)
+
     async def add_mounts(self, mounts: Sequence[Mount], timeout: float) -> None:
         """The caller records the Secrets."""
         check_mounts(mounts)
-        mounts = with_names(mounts, self.name_seed, self.user, self.names)
+        mounts = self.named(mounts)
         if self._wakes_with:
             check_can_sleep(self.entries | {mount.target: mount.to_dict() for mount in mounts}, self._workdir, {})
         await self.notice_sleep(timeout)
@@ -304,10 +307,10 @@ class Session:
         if self._wakes_with:
             await self.allow_waking(timeout)
 
-    async def request_first_mounts(self, mounts: Sequence[Mount], timeout: float) -> Callable[[], Awaitable[None]]:
+    async def request_first_mounts(self, call: Operations, mounts: Sequence[Mount]) -> Callable[[], Awaitable[None]]:
         """Requests the mounts of a claim that the caller has just created. The result waits for them."""
-        mounts = with_names(mounts, self.name_seed, self.user, self.names)
-        wait = await self._call(timeout).request_in_new(self.lease.object, mounts, self.user)
+        mounts = self.named(mounts)
+        wait = await call.request_in_new(self.lease.object, mounts, self.user)
         return partial(self._add, mounts, wait)
 
     async def _add(self, mounts: Sequence[Mount], wait: Wait) -> None:

@@ -1,8 +1,8 @@
-"""Deletes the temporary workspaces of a sandbox that has ended."""
+"""Deletes the temporary workspaces of a sandbox that has ended, and the empty ones of a call that has failed."""
 
 from collections.abc import Collection, Iterable
 
-from .._api import BINDINGS, CLAIMS, WORKSPACES, Api, unless_not_found
+from .._api import BINDINGS, CLAIMS, WORKSPACES, Api, is_observed, unless_not_found
 from .._bindings import Binding, may_be_temporary
 from .._errors import timeout_error
 from .._object_names import Names, ObjectName
@@ -11,7 +11,7 @@ from .._retained import until_deleted
 from .._scope import OWNER_LABEL, find_access, is_same_user
 from .._types import Claim, Json
 from .._users import SETTLE_TIME, USER_LABEL, user_digest
-from .._workspaces import is_temporary
+from .._workspaces import is_temporary, was_opened
 
 
 async def find_temporary(call: Operations, namespace: str, entries: Iterable[Json], user: str | None) -> dict[str, str]:
@@ -63,13 +63,38 @@ async def _requested_by(api: Api, namespace: str, claim_uids: Collection[str]) -
 
 async def delete_generated(api: Api, namespace: str, names: Collection[str]) -> None:
     """Deletes the workspaces whose names a failed call has generated. Its MountBindings must be deleted first."""
-    found = await _read(api, namespace, names)
-    if len(found) < len(names):  # the controller may be about to create the others
-        await api.transport.sleep(SETTLE_TIME)
-        found = await _read(api, namespace, names)
+    found = await _read_created(api, namespace, names)
     for o in found:
         await api.delete(WORKSPACES, o)
     await _until_purged(api, found)
+
+
+async def delete_unopened(api: Api, claim: Json, names: Collection[str]) -> None:
+    """Deletes the workspaces that a refused call has created for its deleted claim, unless a node has opened them."""
+    namespace, claimed_at = claim["metadata"]["namespace"], claim["metadata"]["creationTimestamp"]
+    for found in await _read_created(api, namespace, names):
+        if found["metadata"]["creationTimestamp"] < claimed_at or not found["spec"].get("fromTemplate"):
+            continue
+        with unless_not_found():
+            o = await api.watch(WORKSPACES, found, is_observed)  # it may adopt retained files
+            if is_observed(o) and not was_opened(o) and not await _has_successor(api, claim):
+                await api.delete(WORKSPACES, o)
+                await until_deleted(api, WORKSPACES, o)
+
+
+async def _read_created(api: Api, namespace: str, names: Collection[str]) -> list[Json]:
+    found = await _read(api, namespace, names)
+    if len(found) == len(names):
+        return found
+    await api.transport.sleep(SETTLE_TIME)  # the controller may be about to create the others
+    return await _read(api, namespace, names)
+
+
+async def _has_successor(api: Api, claim: Json) -> bool:
+    with unless_not_found():
+        current = await api.get(CLAIMS, claim["metadata"]["namespace"], claim["metadata"]["name"])
+        return bool(current["metadata"]["uid"] != claim["metadata"]["uid"])
+    return False
 
 
 async def _read(api: Api, namespace: str, names: Iterable[str]) -> list[Json]:
