@@ -861,8 +861,9 @@ spec:
                                   minimum: 0
                                   type: integer
                                 keepLast:
-                                  description: keepLast is how many of the newest
-                                    checkpoints are kept. Defaults to 100.
+                                  description: |-
+                                    keepLast is how many of the newest checkpoints are kept. Those of automatic saves are dropped first. Defaults to
+                                    100.
                                   format: int32
                                   maximum: 200
                                   minimum: 1
@@ -906,7 +907,7 @@ spec:
                             saveIntervalSeconds:
                               description: |-
                                 saveIntervalSeconds is the time between automatic saves while the workspace is mounted. A new workspace defaults
-                                to 300.
+                                to 60, or up to 300 after a slow save.
                               format: int32
                               maximum: 2147483647
                               minimum: 5

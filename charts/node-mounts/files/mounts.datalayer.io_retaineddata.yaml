@@ -333,8 +333,9 @@ spec:
                         minimum: 0
                         type: integer
                       keepLast:
-                        description: keepLast is how many of the newest checkpoints
-                          are kept. Defaults to 100.
+                        description: |-
+                          keepLast is how many of the newest checkpoints are kept. Those of automatic saves are dropped first. Defaults to
+                          100.
                         format: int32
                         maximum: 200
                         minimum: 1

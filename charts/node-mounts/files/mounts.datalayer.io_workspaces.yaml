@@ -364,8 +364,9 @@ spec:
                     minimum: 0
                     type: integer
                   keepLast:
-                    description: keepLast is how many of the newest checkpoints are
-                      kept. Defaults to 100.
+                    description: |-
+                      keepLast is how many of the newest checkpoints are kept. Those of automatic saves are dropped first. Defaults to
+                      100.
                     format: int32
                     maximum: 200
                     minimum: 1
@@ -521,8 +522,9 @@ spec:
                     (has(oldSelf.dryRunRequest) ? oldSelf.dryRunRequest : 0) && (has(self.cancel)
                     && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
               saveIntervalSeconds:
-                description: saveIntervalSeconds is the time between saves while the
-                  workspace is mounted and has changes. Defaults to 300.
+                description: |-
+                  saveIntervalSeconds is the time between saves while the workspace is mounted and has changes. Defaults to 60, or
+                  up to 300 after a slow save.
                 format: int32
                 maximum: 2147483647
                 minimum: 5
