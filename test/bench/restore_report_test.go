@@ -58,6 +58,8 @@ In milliseconds: median (maximum). The CPU time is that of the processes, withou
 	}
 	if s.atOnce != nil {
 		row(fmt.Sprintf("%d workspaces of Python packages", restoresAtOnce), "restores at once, until the last", s.atOnce.restoreCost)
+		row("", "one save interval, without changes", s.atOnce.idle)
+		row("", "one save interval, with a changed line in each", s.atOnce.changed)
 	}
 	return r.part("restore", chart)
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/assets"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/storetest"
 )
@@ -64,6 +65,8 @@ type treeResult struct {
 type atOnceResult struct {
 	restoreCost
 	agentPeakRSS, proxyPeakRSS int64
+	// idle and changed are one default save interval of those workspaces, without changes and with one line in each.
+	idle, changed restoreCost
 }
 
 // restoreWorld is a bucket and a cluster, in which each part of the benchmark starts its own nodes.
@@ -262,7 +265,7 @@ func (w *restoreWorld) measureAtOnce(b *testing.B, tree restoreTree) *atOnceResu
 		must(b, storage.ForEach(files, func(file storage.Entry) error {
 			return bucket.Copy(b.Context(), path.Join(dir, file.Name), path.Join(storedir.Dir(namespace, copyID), file.Name))
 		}))
-		m.Workspace = "bench@" + copyID
+		m.Workspace, m.SaveInterval = "bench@"+copyID, 0
 		grants[i] = encode(b, m)
 	}
 
@@ -284,5 +287,16 @@ func (w *restoreWorld) measureAtOnce(b *testing.B, tree restoreTree) *atOnceResu
 	})
 	_, out.agentPeakRSS = n.agent.memory()
 	_, out.proxyPeakRSS = n.proxy.memory()
+	oneInterval := func() (took, cpu time.Duration) {
+		before := n.cpu()
+		took = grant.DefaultSaveInterval + 5*time.Second // which leaves the last save time to end
+		await.Expiry(took)
+		return took, n.cpu() - before
+	}
+	w.measure(&out.idle, oneInterval)
+	for _, p := range n.pods {
+		must(b, os.WriteFile(filepath.Join(n.mountPath(p), "note"), []byte("line\n"), 0o644))
+	}
+	w.measure(&out.changed, oneInterval)
 	return &out
 }

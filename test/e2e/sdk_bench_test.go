@@ -59,7 +59,7 @@ type sdkCosts struct {
 	Files, Bytes int64
 	Calls        struct {
 		Create, FirstSave, Checkpoint, Rewind, Terminate, Resume callCosts
-		FurtherFork, Diff, Promote, Find                         callCosts
+		FurtherFork, Diff, Promote, Find, FirstCheckpoint        callCosts
 		NoMounts, Plain, Volume                                  callCosts
 	}
 	// Commands has the start and the end of each command that the client has sent, in Unix nanoseconds.
@@ -76,14 +76,10 @@ func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	var costs, tenfold, inGVisor sdkCosts
 	w.measure(t, "assistants", "call_costs.py --with-plain", &costs)
 	spans := slices.Concat(apiSpans(t, auditLog), phaseSpans(t, w.Node), bucketSpans(w.bucket), costs.commandSpans())
-	if !testing.Short() {
-		w.measure(t, "assistants", "call_costs.py --copies 10", &tenfold)
-		w.unmake(t, "SandboxWarmPool", "assistants")
-		w.startPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor)
-		w.measure(t, "assistants-in-gvisor", "call_costs.py", &inGVisor)
-	} else {
-		tenfold, inGVisor = costs, costs
-	}
+	w.measure(t, "assistants", "call_costs.py --copies 10", &tenfold)
+	w.unmake(t, "SandboxWarmPool", "assistants")
+	w.startPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor)
+	w.measure(t, "assistants-in-gvisor", "call_costs.py", &inGVisor)
 	costs.reportCalls(r)
 	reportTargets(r, costs, inGVisor, tenfold)
 	costs.reportPeers(r)
@@ -244,6 +240,7 @@ All are medians; times are in milliseconds (minimum to maximum).
 	row("create, with an empty workspace", c.Calls.Create)
 	row("first save of the packages", c.Calls.FirstSave)
 	row("checkpoint", c.Calls.Checkpoint)
+	row("first checkpoint after a resume", c.Calls.FirstCheckpoint)
 	row("further fork of a checkpoint", c.Calls.FurtherFork)
 	row("diff of a fork", c.Calls.Diff)
 	row("promotion of a fork", c.Calls.Promote)

@@ -50,6 +50,9 @@ def start(name, note):
 
 
 def measure_history(sandbox):
+    output(sandbox, "echo first >note")
+    with meter.measure("FirstCheckpoint"):
+        sandbox.checkpoint()
     output(sandbox, "echo good >note")
     with meter.measure("Checkpoint"):
         good = sandbox.checkpoint("good")
@@ -91,9 +94,9 @@ with meter.measure("FirstSave"):
 for turn in range(TURNS):
     measure_history(sandbox)
     output(sandbox, f"echo {turn} >note")
+    measure_starts_without_mounts()  # After a rewind's changes of the Pod, kubelet is busy with it for a second.
     with meter.measure("Terminate"):
         sandbox.terminate()
-    measure_starts_without_mounts()
     sandbox = start("Resume", note=turn)
 verify_packages(sandbox)  # Each call has continued the one before, so this covers them all.
 sandbox.terminate()
