@@ -19,7 +19,7 @@ from warm_pool import HINT, NODES, READY, WarmPool
 from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
 from node_mounts._sync import run_blocking
-from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
+from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient, _opening
 
 RBAC = "rbac.authorization.k8s.io"
 OPTIONS: Json = {"policy": "assistants", "namespace": NAMESPACE, "user": "ada", "cleanup": False}
@@ -288,6 +288,37 @@ def test_a_refused_call_deletes_only_the_workspace_that_it_has_created(
         sandboxes.create_sandbox(warm.name, mounts=[*workspaces, Home("other", "home/users/bob")])
     names = [o["metadata"]["name"] for o in served.objects("workspaces") if warm.name in o["metadata"]["name"]]
     assert names == [adas(f"{warm.name}-old")]
+
+
+def test_a_refused_call_keeps_a_workspace_that_another_sandbox_waits_for(
+    served: Cluster, account: str, sandboxes: Any, warm: WarmPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = Workspace("data", f"{warm.name}-data", size="16Mi")
+    warm.hung = set(NODES)  # as while a node fetches the base
+    replica, calls = new_client(served, account), []
+
+    def is_granted() -> bool:
+        return len(warm.assigned) == 2 and any(
+            agent.pod == warm.assigned[1] and "data" in agent.granted() for agent in list(warm.agents.values())
+        )
+
+    async def after_other_call(*args: Any, delete: Any = _opening.delete_unopened) -> None:
+        monkeypatch.undo()
+        mounts = [Workspace("app", f"{warm.name}-b", size="16Mi"), data]
+        calls.append(pool.submit(replica.create_sandbox, warm.name, mounts=mounts, workdir="app"))
+        until(is_granted)
+        await delete(*args)
+
+    monkeypatch.setattr(_opening, "delete_unopened", after_other_call)
+    with ThreadPoolExecutor() as pool:
+        mounts = [Workspace("app", f"{warm.name}-a", size="16Mi"), data, Home("other", "home/users/bob")]
+        with pytest.raises(PolicyDeniedError):
+            sandboxes.create_sandbox(warm.name, mounts=mounts, workdir="app")
+        for agent in list(warm.agents.values()):
+            agent.paused = False
+        calls[0].result()
+    workspace = served.call("GET", served.path("workspaces", adas(f"{warm.name}-data")))
+    assert "deletionTimestamp" not in workspace["metadata"], "the other sandbox has a workspace that is being deleted"
 
 
 def test_the_requests_of_each_call_of_a_turn(
