@@ -24,6 +24,8 @@ type Checkpoint struct {
 	PromotedFrom string `json:"promotedFrom,omitempty"`
 	// Omitted describes a file that could not be stored, such as a device. [Export.Checkpoints] does not set it.
 	Omitted string `json:"omitted,omitempty"`
+	// Automatic is true if only a periodic save asked for it. Those are dropped first. Only [Export.Checkpoints] sets it.
+	Automatic bool `json:"automatic,omitempty"`
 	// Pinned is true if a user has pinned the checkpoint, and Forks is the number of forks that need it. Only
 	// [Export.Checkpoints] sets them.
 	Pinned bool `json:"pinned,omitempty"`

@@ -69,8 +69,9 @@ func printCheckpoints(ctx context.Context, op *operation, e client.Export) error
 		return nil
 	}
 	var rows [][]string
-	var hasPins, hasForks, hasPromotions bool
+	var hasAutomatic, hasPins, hasForks, hasPromotions bool
 	for _, c := range all {
+		hasAutomatic = hasAutomatic || c.Automatic
 		hasPins = hasPins || c.Pinned
 		hasForks = hasForks || c.Forks > 0
 		hasPromotions = hasPromotions || c.PromotedFrom != ""
@@ -80,11 +81,12 @@ func printCheckpoints(ctx context.Context, op *operation, e client.Export) error
 		}
 		rows = append(rows, []string{
 			fmt.Sprint(c.Number), c.SavedAt.UTC().Format(time.RFC3339), cmdline.FormatBytes(c.AddedBytes),
-			yesNo(&c.Pinned), fmt.Sprint(c.Forks), rewoundTo, client.PlainName(c.PromotedFrom), c.Note,
+			yesNo(&c.Automatic), yesNo(&c.Pinned), fmt.Sprint(c.Forks), rewoundTo, client.PlainName(c.PromotedFrom), c.Note,
 		})
 	}
-	head := []string{"CHECKPOINT", "SAVED", "ADDED", "PINNED", "FORKS", "REWOUND-TO", "PROMOTED-FROM", "NOTE"}
-	return printer.WriteColumns(op.out, head, rows, printer.ShownIf(hasPins, "PINNED"), printer.ShownIf(hasForks, "FORKS"), printer.ShownIf(hasPromotions, "PROMOTED-FROM"))
+	head := []string{"CHECKPOINT", "SAVED", "ADDED", "AUTOMATIC", "PINNED", "FORKS", "REWOUND-TO", "PROMOTED-FROM", "NOTE"}
+	return printer.WriteColumns(op.out, head, rows,
+		printer.ShownIf(hasAutomatic, "AUTOMATIC"), printer.ShownIf(hasPins, "PINNED"), printer.ShownIf(hasForks, "FORKS"), printer.ShownIf(hasPromotions, "PROMOTED-FROM"))
 }
 
 func newLs() *cobra.Command {

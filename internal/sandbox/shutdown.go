@@ -34,7 +34,11 @@ func closeWhenIdle(idle chan<- struct{}, sandboxd int) {
 
 // hasOtherProcesses reports whether the container may have a process besides this one and sandboxd.
 func hasOtherProcesses(sandboxd int) bool {
-	others, err := listProcesses(func(p process) bool { return p.PID != os.Getpid() && p.PID != sandboxd && p.isInContainer() })
+	self := os.Getpid()
+	others, err := listProcesses(func(p process) bool {
+		isOfContainer := self == 1 || p.isInContainer() // the first also covers nested cgroups
+		return isOfContainer && p.PID != self && p.PID != sandboxd
+	})
 	return err != nil || len(others) > 0
 }
 

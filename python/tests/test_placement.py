@@ -18,8 +18,9 @@ from warm_pool import HINT, NODES, READY, WarmPool
 
 from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
+from node_mounts._errors import ApiError
 from node_mounts._sync import run_blocking
-from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient, _opening
+from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient, _opening, _temporary
 
 RBAC = "rbac.authorization.k8s.io"
 OPTIONS: Json = {"policy": "assistants", "namespace": NAMESPACE, "user": "ada", "cleanup": False}
@@ -276,7 +277,7 @@ def test_a_mistake_that_the_client_can_see_takes_no_warm_pod(
     ):
         with pytest.raises(NodeMountsError, match=reason):
             sandboxes.create_sandbox(warm.name, mounts=mounts)
-    assert warm.assigned == warm.claims() == []
+    assert (warm.assigned, warm.claims()) == ([], [])
 
 
 def test_a_refused_call_deletes_only_the_workspace_that_it_has_created(
@@ -302,7 +303,7 @@ def test_a_refused_call_keeps_a_workspace_that_another_sandbox_waits_for(
             agent.pod == warm.assigned[1] and "data" in agent.granted() for agent in list(warm.agents.values())
         )
 
-    async def after_other_call(*args: Any, delete: Any = _opening.delete_unopened) -> None:
+    async def after_other_call(*args: Any, delete: Any = _temporary.delete_unopened) -> None:
         monkeypatch.undo()
         mounts = [Workspace("app", f"{warm.name}-b", size="16Mi"), data]
         calls.append(pool.submit(replica.create_sandbox, warm.name, mounts=mounts, workdir="app"))
@@ -324,7 +325,7 @@ def test_a_refused_call_keeps_a_workspace_that_another_sandbox_waits_for(
 def test_the_requests_of_each_call_of_a_turn(
     served: Cluster, sandboxes: Any, warm: WarmPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The blocking client makes them one after the other. Conflicts and waits add some, so the best turn counts."""
+    """The blocking client makes them one after the other. A long wait adds some, so the best turn counts."""
     expected = {"resume": 11, "checkpoint": 8, "rewind": 2, "terminate": 14}
     requests: list[str] = []
     fewest: dict[str, int] = {}
@@ -332,7 +333,12 @@ def test_the_requests_of_each_call_of_a_turn(
     async def record(api: Api, *args: Any, send: Any = Api.request, **options: Any) -> Any:
         if "field_selector" not in options:  # which starts a wait
             requests.append(args[1])
-        return await send(api, *args, **options)
+        try:
+            return await send(api, *args, **options)
+        except ApiError as error:
+            if error.reason == "Conflict":  # the call repeats its read and its write
+                del requests[-2:]
+            raise
 
     def count(name: str, call: Callable[..., Any], *args: Any) -> Any:
         requests.clear()

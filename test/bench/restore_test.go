@@ -298,5 +298,8 @@ func (w *restoreWorld) measureAtOnce(b *testing.B, tree restoreTree) *atOnceResu
 		must(b, os.WriteFile(filepath.Join(n.mountPath(p), "note"), []byte("line\n"), 0o644))
 	}
 	w.measure(&out.changed, oneInterval)
+	if perSave := int64(6); out.changed.requests < restoresAtOnce*perSave {
+		b.Errorf("%d requests cannot have saved all workspaces", out.changed.requests)
+	}
 	return &out
 }

@@ -58,7 +58,7 @@ func (r *report) storeBucketTargets(s storeBucketResult) {
 	r.row("an idle workspace takes one a minute", yes(idle <= 1+int(s.scale.idle/time.Minute)),
 		fmt.Sprintf("%d in %s, with a save due every %s; %d of the nodes' own periodic listings", idle, s.scale.idle, idleInterval, s.idleInquiries))
 	times := ratio(s.firstSave.took.p50(), s.resticBackup.took.p50())
-	r.row("the first save takes less time than restic's", yes(times < 1), fmt.Sprintf("%.2f times", times))
+	r.row("the first save takes at most half of restic's time", yes(times <= 0.5), fmt.Sprintf("%.2f times", times))
 	fits := s.agentPeakRSS <= agentMemoryLimit && s.proxyPeakRSS <= proxyMemoryLimit
 	r.row(fmt.Sprintf("%d first saves at once fit the default memory", s.scale.drained), yes(fits),
 		fmt.Sprintf("node agent %d of %d MiB, store proxy %d of %d MiB; they took %s",

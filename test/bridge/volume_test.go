@@ -65,7 +65,13 @@ func (k *kubelet) startDriver() {
 	go func() { ended <- driver.Serve(ctx, "unix://"+k.socket) }()
 	k.end = func() { cancel(); must(k.t, <-ended) }
 	k.t.Cleanup(cancel)
-	await.NoError(k.t, "the driver listens", func() error { _, err := os.Stat(k.socket); return err })
+	await.NoError(k.t, "the driver listens", func() error { // the file exists before it does
+		conn, err := net.Dial("unix", k.socket)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
 }
 
 // volume is what kubelet asks for: the folder of the laptop, in the Pod of that name.

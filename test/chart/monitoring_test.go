@@ -104,7 +104,7 @@ func TestPanelsUseTheDataSourceVariableAndExistingMetrics(t *testing.T) {
 	}
 	ok(t, json.Unmarshal(file, &dashboard))
 	served := slices.Concat(telemetry.Metrics(), telemetry.RelayMetrics(), telemetry.ControllerMetrics(), telemetry.StoreProxyMetrics())
-	selector := regexp.MustCompile(`(\w+?)(?:_bucket)?\{`)
+	selector := regexp.MustCompile(`(\w+?)(?:_bucket|_count)?\{`)
 	for _, p := range dashboard.Panels {
 		if p.Type != "row" && (p.Datasource.UID != "${datasource}" || len(p.Targets) == 0) {
 			t.Errorf("%s has %d queries of the data source %q", p.Title, len(p.Targets), p.Datasource.UID)

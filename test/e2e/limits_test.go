@@ -113,7 +113,7 @@ func privateImageIsRefused(t *testing.T, w *teamsWorld) {
 func forksReachTheStoredLimit(t *testing.T, w *teamsWorld) {
 	const refusal = "of the 256Mi that limits.stored"
 	ada, p := w.ada.under("red-tools"), w.pods["ada-copies"]
-	template := v1alpha1.WorkspaceTemplate{Size: sizeOf(32), History: v1alpha1.History{Budget: sizeOf(16)}}
+	template := v1alpha1.WorkspaceTemplate{Size: sizeOf(32), SaveIntervalSeconds: noPeriodicSaves, History: v1alpha1.History{Budget: sizeOf(16)}}
 	ada.mount(t, p, workspaceAt("parent", template))
 	w.in(t, p, "dd", "if=/dev/urandom", "of="+inPod+"/parent/file", "bs=1M", "count=13")
 	saved, err := ada.save(within(t, 2*time.Minute), p.Namespace, "parent")

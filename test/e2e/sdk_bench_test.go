@@ -73,6 +73,8 @@ func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	var auditLog string
 	w := newSDKWorldWith(t, func(o *node.Options) { auditLog = auditRequests(t, o) })
 	w.prepareBenchmark(t)
+	guideUser{w: w.world}.kubectl(t, "", "patch", "mountpolicy", "coding-agent", "--type=json",
+		"-p", `[{"op": "replace", "path": "/spec/allow/0/copyOnWrite/maxSize", "value": "4Gi"}]`)
 	var costs, tenfold, inGVisor sdkCosts
 	w.measure(t, "assistants", "call_costs.py --with-plain", &costs)
 	spans := slices.Concat(apiSpans(t, auditLog), phaseSpans(t, w.Node), bucketSpans(w.bucket), costs.commandSpans())
@@ -112,6 +114,7 @@ func (c sdkCosts) turn() []turnCall {
 	return []turnCall{
 		{"resume on the same node", c.Calls.Resume, 2},
 		{"checkpoint", c.Calls.Checkpoint, 1.5},
+		{"first checkpoint after a resume", c.Calls.FirstCheckpoint, 1.5},
 		{"rewind", c.Calls.Rewind, 3},
 		{"promotion of a fork", c.Calls.Promote, 4},
 		{"terminate", c.Calls.Terminate, 3},
@@ -231,7 +234,8 @@ A new workspace gets [real Python packages](../e2e/testdata/sdk/packages.txt): %
 Each of %d turns then changes one line before each call, and every file that comes back is verified. A call that returns a sandbox
 mounts a key too, and is measured until the first command's output. Meanwhile the pool starts its next Pod on the same
 cores. The requests and bytes are the whole cluster's during the call.
-All are medians; times are in milliseconds (minimum to maximum).
+The first two calls run once, and the others are medians. Times are in milliseconds (minimum to maximum). Within a
+second or two of a rewind, a terminate takes that much longer, because kubelet is still busy with the Pod's annotations.
 `, bucketLatency.Milliseconds(), c.Files, float64(c.Bytes)/1e6, len(c.Calls.Checkpoint.Took))
 	r.table("Call", "took", "requests", "MB up", "MB down")
 	row := func(call string, costs callCosts) {

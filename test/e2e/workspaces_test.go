@@ -56,8 +56,8 @@ func (c twoNodes) startTasks(t *testing.T, prefix string, heirs tenants, change 
 			change(p)
 		}
 		tasks = append(tasks, task{twoNodes: c, pod: c.second.create(t, p), heir: heirs[1-i]})
-		c.first.apply(t, fmt.Sprintf(`{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: %s, namespace: %s}, spec: {size: 64Mi, git: {url: %q, commit: %q}}}
-`, p.Name, runtimes, c.first.app().Source, c.first.commit)+bindingManifest(p.Name, fmt.Sprintf(
+		c.first.apply(t, fmt.Sprintf(`{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: %s, namespace: %s}, spec: {size: 64Mi, saveIntervalSeconds: %d, git: {url: %q, commit: %q}}}
+`, p.Name, runtimes, noPeriodicSaves, c.first.app().Source, c.first.commit)+bindingManifest(p.Name, fmt.Sprintf(
 			"pods: {name: %[1]s}, mounts: [{target: work, workspace: {name: %[1]s}}, %s]", p.Name, c.homeMount(p))))
 	}
 	for _, k := range tasks {

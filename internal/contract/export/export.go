@@ -42,6 +42,8 @@ type Result struct {
 type Checkpoint struct {
 	v1alpha1.Checkpoint
 	Note string `json:"note,omitempty"`
+	// Automatic is true if only a periodic save asked for it.
+	Automatic bool `json:"automatic,omitempty"`
 	// Pinned is true if a user has pinned it. Forks counts the forks for which it is kept.
 	Pinned bool `json:"pinned,omitempty"`
 	Forks  int  `json:"forks,omitempty"`

@@ -394,7 +394,9 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 	credentials := s.credentials.forPod(pod)
 	current := s.managedMounts(pod)
 	lacksSecret := func(m desiredMount) bool {
-		return m.secretCopy.Original != "" && !m.use.synced && !m.doesWithoutSecret()
+		lacksCredentials := m.managedSecret && !credentials[m.Secret].exists
+		lacksCopy := m.secretCopy.Original != "" && !m.use.synced && !m.doesWithoutSecret()
+		return lacksCredentials || lacksCopy
 	}
 	copying, refused := map[string]bool{}, map[string]bool{} // by request
 	for _, m := range desired {
@@ -410,9 +412,8 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 		if m.use.revoked {
 			continue
 		}
-		lacksCredentials := m.managedSecret && !credentials[m.Secret].exists
 		awaitsSiblings := refused[m.Request] && m.opensNewWorkspace()
-		waiting := copying[m.Request] || lacksCredentials || lacksSecret(m) || awaitsSiblings
+		waiting := copying[m.Request] || lacksSecret(m) || awaitsSiblings
 		if !waiting || keepsMount(current, m.Mount) {
 			mounts = append(mounts, m.Mount)
 		}

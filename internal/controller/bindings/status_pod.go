@@ -125,6 +125,8 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 		isUnexplained := !upToDate || reported.Reason == v1alpha1.ReasonPodNotReady
 		waitsForPod := isUnexplained && podProblem(pod) != ""
 		switch {
+		case !containsMount(granted, m.Mount) && m.opensNewWorkspace():
+			states[m.Target] = inProgress(m.Target, "not mounted yet: a new workspace waits until all mounts of its MountBinding are accepted")
 		case !containsMount(granted, m.Mount): // the target may still hold a different mount
 			states[m.Target] = inProgress(m.Target, "not mounted yet")
 		case waitsForPod:

@@ -61,9 +61,10 @@ func (r *read) writeCheckpoints(w io.Writer) error {
 				Number: c.Number, Digest: c.Root.String(), SavedAt: metav1.NewTime(c.SavedAt),
 				AddedBytes: c.Added, RewoundTo: c.RewoundTo, PromotedFrom: c.PromotedFrom,
 			},
-			Note:   c.Note,
-			Pinned: pin.ObjectUID != "",
-			Forks:  len(pin.Forks),
+			Note:      c.Note,
+			Automatic: c.Automatic,
+			Pinned:    pin.ObjectUID != "",
+			Forks:     len(pin.Forks),
 		})
 		if err != nil {
 			return err

@@ -205,7 +205,7 @@ func TestAnotherURLGetsAStoredBaseOnlyOnceItHasServedTheCommit(t *testing.T) {
 	moved := app
 	moved.Source = first.server.URL(other.Name)
 	copied := fromSnapshot(moved, "work@1")
-	copied.Workspace = ""
+	copied.Workspace, copied.SaveInterval = "", 0
 	for i, m := range []grant.Mount{moved, copied} {
 		for _, n := range []*gitNode{first, second} {
 			refused := n.RunningPod(fmt.Sprint("refused", i))

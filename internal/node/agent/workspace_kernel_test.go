@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -34,6 +35,7 @@ const workspaceRef = "ada@w1"
 func workspaceOf(n *agenttest.Node, m grant.Mount) grant.Mount {
 	must(n.T, inStore(n, workspaceRef).Create(n.T.Context(), records.KindWorkspace))
 	m.Workspace = workspaceRef
+	m.SaveInterval = cmp.Or(m.SaveInterval, time.Hour) // so that no slow test meets a periodic save
 	return m
 }
 

@@ -70,8 +70,8 @@ func TestAutomaticCheckpointsAreDroppedFirstForTheBudget(t *testing.T) {
 		check(t, err)
 	}
 	check(t, w.tryPrune())
-	if w.head().Dropped.Count == 0 {
-		t.Error("all checkpoints have fitted")
+	if head := w.head(); len(head.Checkpoints) == 24 || head.Dropped.Count > 0 {
+		t.Errorf("%d checkpoints are kept, and %d reported as dropped", len(head.Checkpoints), head.Dropped.Count)
 	}
 	w.wantKept(requested...)
 	w.wantIntact()

@@ -129,10 +129,14 @@ func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64
 		return records.Record{}, err
 	}
 	if isUnchanged := !checkpoint.Exists(); isUnchanged {
-		if len(added) == 0 && !head.NeedsNote(checkpoint.Note) {
+		note := checkpoint.Note
+		switch {
+		case len(added) > 0:
+		case head.NeedsNote(note):
+			return w.Update(ctx, func(r *records.Record) error { return r.AddNote(note) })
+		default:
 			return head, nil
 		}
-		note := checkpoint.Note
 		checkpoint = head.Newest().SameContent()
 		checkpoint.Note = note
 	}

@@ -170,14 +170,22 @@ func (r *Record) MarkRequested(note string) error {
 	if r.NeedsNote(note) || !r.Newest().Automatic {
 		return r.AddNote(note)
 	}
-	r.Checkpoints = slices.Clone(r.Checkpoints)
-	r.Checkpoints[len(r.Checkpoints)-1].Automatic = false
+	r.unmarkNewest()
 	r.countRequestedSave()
 	return nil
 }
 
-// ReportDropped adds checkpoints that were dropped for space to r.Dropped.
+// unmarkNewest makes the newest checkpoint, if there is one, count as requested.
+func (r *Record) unmarkNewest() {
+	if r.Newest().Automatic {
+		r.Checkpoints = slices.Clone(r.Checkpoints)
+		r.Checkpoints[len(r.Checkpoints)-1].Automatic = false
+	}
+}
+
+// ReportDropped adds checkpoints that were dropped for space to r.Dropped, except for automatic ones.
 func (r *Record) ReportDropped(dropped []Checkpoint) {
+	dropped = slices.DeleteFunc(slices.Clone(dropped), func(c Checkpoint) bool { return c.Automatic })
 	if len(dropped) == 0 {
 		return
 	}

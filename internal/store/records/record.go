@@ -301,6 +301,7 @@ func (r *Record) Open(w Writer, takeover string) bool {
 	if r.IsOpen() && takeover != r.Writer.ID {
 		return false
 	}
+	r.unmarkNewest() // users return to the last state of a mount
 	next := Takeover{Number: r.Number + 1, Time: time.Now().UTC(), From: r.Writer, Checkpoint: r.Newest()}
 	if acceptsDamage := r.Damage.Count > 0 && takeover == r.Damage.Name(); acceptsDamage {
 		next.Damage = r.Damage

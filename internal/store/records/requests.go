@@ -148,6 +148,7 @@ func (r *Record) CompletePromotion(request int64, content Checkpoint) error {
 
 // endRewindWith adds the checkpoint of a successful rewind, and keeps the one before it for an undo.
 func (r *Record) endRewindWith(added Checkpoint) {
+	r.unmarkNewest() // the caller gets it for an undo
 	previous := r.Newest()
 	r.Checkpoints = slices.Clone(r.Checkpoints)
 	for i := range r.Checkpoints {

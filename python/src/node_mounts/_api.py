@@ -134,10 +134,6 @@ def ready_condition(o: Json) -> Json:
     return {"status": "Unknown", "reason": "WaitingForController", "message": "waiting for the controller"}
 
 
-def is_observed(o: Json) -> bool:
-    return bool(ready_condition(o)["reason"] != "WaitingForController")
-
-
 def find_condition(o: Json, kind: str, status: str) -> Json:
     """Returns the condition of this kind if it has this status, or else an empty object."""
     conditions = o.get("status", {}).get("conditions", [])

@@ -22,6 +22,7 @@ def parse_checkpoint(fields: Json, workspace: str, namespace: str, names: Names)
         promoted_from=names.to_plain(fields["promotedFrom"]) if "promotedFrom" in fields else None,
         pinned=fields.get("pinned", False),
         omitted=fields.get("omitted"),
+        automatic=fields.get("automatic", False),
     )
 
 

@@ -6,7 +6,7 @@ from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import suppress
 
-from ._api import SNAPSHOTS, Api, is_observed
+from ._api import SNAPSHOTS, Api, ready_condition
 from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import (
     ApiError,
@@ -193,7 +193,7 @@ class History:
             result = _find_pin(o["status"], pin)
             has_result = bool(result) and not result.get("adopted")
             is_withdrawn = not _find_pin(o["spec"], pin)
-            return is_observed(o) and (has_result or is_withdrawn)
+            return _is_observed(o) and (has_result or is_withdrawn)
 
         o = await self._request(o, lambda _: True, addition, "the pin")
         return await self._workspaces.wait(o, is_decided, "the pin")
@@ -205,7 +205,7 @@ class History:
 
         def is_removed(o: Json) -> bool:
             is_pinned_again = bool(_find_pin(o["spec"], pin))
-            return is_observed(o) and (is_pinned_again or not _find_pin(o["status"], pin))
+            return _is_observed(o) and (is_pinned_again or not _find_pin(o["status"], pin))
 
         o = await self._request(o, lambda _: True, removal, "the removal of the pin")
         await self._workspaces.wait(o, is_removed, "the removal of the pin")
@@ -355,6 +355,10 @@ def _warn_of_drops(o: Json, since: Json) -> None:
     if dropped and dropped["lastDroppedAt"] >= since.get("savedAt", ""):  # the API's times sort as text
         message = f"workspace {o['metadata']['name']}: checkpoints were dropped for space, {dropped['count']} in all"
         warn(mount_error("CheckpointsDropped", message))
+
+
+def _is_observed(o: Json) -> bool:
+    return bool(ready_condition(o)["reason"] != "WaitingForController")
 
 
 def _find_pin(part: Json, pin: Json) -> Json:

@@ -81,6 +81,8 @@ class Checkpoint:
     """Whether the checkpoint was pinned by a user at the time of the call."""
     omitted: str | None = field(default=None, compare=False)
     """In the result of a save, a description of a file that could not be stored, such as a device."""
+    automatic: bool = field(default=False, compare=False)
+    """In the result of `checkpoints()`, whether only a periodic save asked for it. Those are dropped first."""
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@ from ._errors import (
     warn_nothing_deleted,
 )
 from ._mounts import Workspace
-from ._object_names import Names, ObjectName
+from ._object_names import Names, ObjectName, qualified
 from ._retained import (
     Deletion,
     check_owner,
@@ -212,6 +212,16 @@ class Workspaces:
         if "podName" in o["status"]:
             raise timeout_error("Terminating", f"the Pod {o['status']['podName']} still has {workspace}")
         raise timeout_error("InProgress", f"the files of {workspace} are not purged yet")
+
+    async def delete_unless_opened(self, o: Json) -> None:
+        """The status may lag behind a node, so the controller decides that through spec.abandon."""
+        name, namespace, uid = (o["metadata"][key] for key in ("name", "namespace", "uid"))
+        with unless_not_found():
+            o = await self._update(qualified(namespace, ObjectName(name)), None, lambda _: {"abandon": uid})
+            o = await self._api.watch(WORKSPACES, o, lambda o: "abandoned" in o["status"] or was_opened(o))
+            if o["status"].get("abandoned") and o["metadata"]["uid"] == uid:
+                await self._api.delete(WORKSPACES, o)
+                await until_deleted(self._api, WORKSPACES, o)
 
     async def _refuse_while_mounted(self, o: Json) -> None:
         if pod := await self._mounting_pod(o):

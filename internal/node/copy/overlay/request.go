@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -112,6 +113,6 @@ func (r Request) record() Record {
 	snapshot, _ := grant.ParseObjectRef(r.Key.Snapshot) // the zero value for none
 	return Record{
 		Pod: r.Pod, Key: r.Key, Secret: r.Secret, Base: r.Base, Snapshot: snapshot, Branch: r.Branch, Owner: r.Owner, Size: r.Size,
-		SaveInterval: r.SaveInterval, Holder: r.Holder,
+		SaveInterval: cmp.Or(r.SaveInterval, grant.DefaultSaveInterval), Holder: r.Holder,
 	}
 }

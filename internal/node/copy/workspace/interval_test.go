@@ -33,7 +33,8 @@ func TestByDefaultALostNodeCostsAMinuteAndAutomaticSavesDisplaceNoRequestedOne(t
 				w.Errorf("the requested checkpoint %d is lost", number)
 			}
 		}
-		if p.revoke(); w.head().Newest().Automatic {
+		p.revoke()
+		if p.mustMount(); w.head().Newest().Automatic {
 			w.Error("the last state of a mount is automatic")
 		}
 	})

@@ -26,10 +26,14 @@ func (w *workspace) notePause(saveErr error) {
 	switch {
 	case saveErr == nil:
 		w.pauseBackoff = pauseBackoff{}
-	case errors.Is(saveErr, fsfreeze.ErrTimeout), errors.Is(saveErr, fsfreeze.ErrBlocked):
+	case isFreezeError(saveErr):
 		delay := min(max(minPauseBackoff, 2*w.pauseBackoff.delay), maxPauseBackoff)
 		w.pauseBackoff = pauseBackoff{delay: delay, until: now.Add(delay)}
 	}
+}
+
+func isFreezeError(err error) bool {
+	return errors.Is(err, fsfreeze.ErrTimeout) || errors.Is(err, fsfreeze.ErrBlocked)
 }
 
 // untilNextPause returns how long the backoff still lasts, or 0.

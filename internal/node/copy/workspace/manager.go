@@ -119,7 +119,7 @@ func (m *Manager) Retain(podUID string, r overlay.Retention) {
 // observe logs the operation of ctx, which has succeeded, and adds it to the metrics.
 func (m *Manager) observe(ctx context.Context, pod plan.Ref, workspace string) {
 	result := timing.End(ctx)
-	m.cfg.Log.Info("timing a workspace", "pod", pod, "workspace", workspace, "", result)
+	m.cfg.Log.Info("timing a workspace", "pod", pod, "workspace", workspace, "", result) // an empty key inlines the group
 	m.host.Observe(result)
 }
 

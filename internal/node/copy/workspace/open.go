@@ -131,6 +131,7 @@ func (w *workspace) remount(ctx context.Context, r Request) error {
 func (m *Manager) open(ctx context.Context, c Copy, r Request) (err error) {
 	rec := r.NewRecord()
 	w := m.newWorkspace(c, rec)
+	w.interval = r.SaveInterval
 	if err := m.add(ctx, w); err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
@@ -13,6 +14,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
+
+// quickWalk is the longest comparison after which a requested save freezes the copy without comparing first.
+const quickWalk = 2 * time.Second
 
 // saveKind says why a copy is saved, and whether it can change meanwhile.
 type saveKind int
@@ -66,11 +70,15 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 	return checkpoint, nil
 }
 
-// savePeriodically is observed only if it has added a checkpoint. It requires the workspace's turn.
-func (w *workspace) savePeriodically(ctx context.Context) error {
+// saveAutomatically is observed only if it has added a checkpoint. Only the saver calls it, with the workspace's turn.
+func (w *workspace) saveAutomatically(ctx context.Context) error {
 	ctx = timing.Start(ctx, timing.Save)
-	parent := w.currentParent()
+	clock, parent := w.manager.host.Clock, w.currentParent()
+	began := clock.Now()
 	_, err := w.saveWhileWritable(ctx, periodicSave, "")
+	if err == nil {
+		w.saveTime = clock.Now().Sub(began)
+	}
 	if err == nil && w.currentParent() != parent {
 		w.observe(ctx)
 	}
@@ -110,13 +118,11 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	// The store may hang, so new changes are reported before it is read. That needs a parent which is certain, because a
 	// comparison deletes the indexes of all others. If it is not, the copy already counts as unsaved.
 	parentIsCertain := w.currentStatus().UnsavedSince.IsZero()
-	// A caller usually has changes, and the capture finds them without a second walk. But the first walk reads all inodes
-	// from the disk, which must not happen while writes are frozen.
-	skipsComparison := parentIsCertain && kind == requestedSave && w.hasCompared
+	if parentIsCertain && kind == requestedSave && w.isQuickToWalk {
+		return w.saveInOneWalk(ctx, layers, o)
+	}
 	compare := w.newComparison(layers)
-	if skipsComparison {
-		w.reportUnsaved()
-	} else if parentIsCertain {
+	if parentIsCertain {
 		changed, err := compare(ctx) // the second call returns the same result
 		isIdle := err == nil && changed == 0 && kind == periodicSave
 		if isIdle && !w.isReadDue() {
@@ -124,15 +130,12 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 		}
 	}
 	head, headErr := w.readFencedHead(ctx)
-	if skipsComparison && headErr == nil && !head.IsSuperseded() {
-		return w.commit(ctx, head, layers, o)
-	}
 	changed, compareErr := compare(ctx)
 	unchanged := compareErr == nil && changed == 0
 	switch {
 	case unchanged && headErr == nil:
 		w.markSaved()
-		if kind != requestedSave { // a release or a rewind keeps an automatic checkpoint without a commit of its own
+		if kind != requestedSave { // the next lock or rewind removes the mark of an automatic checkpoint
 			return head.Checkpoint(), nil
 		}
 		return w.markRequested(ctx, head, note)
@@ -153,6 +156,28 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	return w.commit(ctx, head, layers, o)
 }
 
+// saveInOneWalk skips the comparison, because a caller usually has changes and the capture finds them too. It compares
+// only to avoid a needless recovered workspace, or an error from a freeze that had nothing to save.
+func (w *workspace) saveInOneWalk(ctx context.Context, layers stored.Layers, o stored.SaveOptions) (grant.Checkpoint, error) {
+	w.reportUnsaved()
+	head, err := w.readFencedHead(ctx)
+	if err != nil {
+		return grant.Checkpoint{}, err
+	}
+	isUnchanged := func() bool {
+		changed, err := w.newComparison(layers)(ctx)
+		return err == nil && changed == 0
+	}
+	if hasNothingToRecover := head.IsSuperseded() && isUnchanged(); !hasNothingToRecover {
+		checkpoint, err := w.commit(ctx, head, layers, o)
+		if !isFreezeError(err) || !isUnchanged() {
+			return checkpoint, err
+		}
+	}
+	w.markSaved()
+	return w.markRequested(ctx, head, o.Note)
+}
+
 // newComparison returns a function that compares the copy with its parent, and reports any changes in the status. It
 // reads the copy again only if the parent has changed since its last call.
 func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (int64, error) {
@@ -168,9 +193,12 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 			return changed, err
 		}
 		timing.Enter(ctx, timing.Compare)
-		compared, w.hasCompared = true, true
+		compared = true
 		parent = current
+		clock := w.manager.host.Clock
+		began := clock.Now()
 		changed, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
+		w.isQuickToWalk = err == nil && clock.Now().Sub(began) < quickWalk
 		if changed > 0 {
 			w.reportUnsaved()
 		}
@@ -203,6 +231,9 @@ func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored
 // markRequested ends a requested save whose content is the newest checkpoint of head, and returns its result.
 func (w *workspace) markRequested(ctx context.Context, head *stored.Head, note string) (grant.Checkpoint, error) {
 	next, err := head.MarkRequested(ctx, note)
+	if errors.Is(err, storage.ErrFull) && !head.Record().NeedsNote(note) { // a full volume must not prevent an export
+		return head.Checkpoint(), nil
+	}
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}

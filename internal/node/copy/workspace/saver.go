@@ -28,9 +28,8 @@ func (w *workspace) startSaver(lastSave time.Time) {
 
 func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 	clock := w.manager.host.Clock
-	var saveTime time.Duration // of the last periodic save that has succeeded
 	untilSave := func() time.Duration {
-		return max(lastSave.Add(w.intervalAfter(saveTime)).Sub(clock.Now()), w.untilNextPause())
+		return max(lastSave.Add(w.currentInterval()).Sub(clock.Now()), w.untilNextPause())
 	}
 	var backoff time.Duration  // 0 unless the last step has failed
 	var urgent []chan struct{} // the requests that the next successful save fulfills
@@ -63,7 +62,6 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		case due, mayRetry:
 			task = savePeriodically
 		}
-		began := clock.Now()
 		err := panics.CatchAndLog(w.manager.cfg.Log, func() error { return w.step(ctx, task) })
 		if err != nil {
 			backoff = min(max(minBackoff, 2*backoff), maxBackoff)
@@ -72,16 +70,15 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		backoff = 0
 		if due {
 			lastSave = clock.Now()
-			saveTime = lastSave.Sub(began)
 			closeAll(urgent)
 			urgent = nil
 		}
 	}
 }
 
-// intervalAfter returns the time from the end of a save that took saveTime to the start of the next one.
-func (w *workspace) intervalAfter(saveTime time.Duration) time.Duration {
-	byDefault := min(max(grant.DefaultSaveInterval, intervalPerSaveTime*saveTime), maxDefaultInterval)
+// currentInterval returns the time from the end of the last periodic save to the start of the next.
+func (w *workspace) currentInterval() time.Duration {
+	byDefault := min(max(grant.DefaultSaveInterval, intervalPerSaveTime*w.saveTime), maxDefaultInterval)
 	w.manager.mu.Lock()
 	defer w.manager.mu.Unlock()
 	return cmp.Or(w.interval, byDefault)
@@ -131,7 +128,7 @@ func (w *workspace) step(ctx context.Context, whileOpen task) error {
 	}
 	w.commitFailedRewind(ctx)
 	if whileOpen != followStore || w.mustSaveAtOnce(ctx) {
-		err = w.savePeriodically(ctx)
+		err = w.saveAutomatically(ctx)
 	}
 	w.dropHistoryIfIdle(ctx) // also after a failed save, which may need the space
 	if err != nil || whileOpen == saveUrgently {

@@ -65,12 +65,15 @@ type workspace struct {
 	// again, so a store that is too full for that commit cannot keep the Pod from its mount.
 	failedRewind stored.Failure
 
+	// saveTime is that of the last periodic save that has succeeded. Only the saver uses it.
+	saveTime time.Duration
+
 	// The workspace's turn guards the fields below, once its saver runs.
 
 	// mayNeedPrune is true from a restart, or a commit after which a prune is due, until a prune has ended by itself.
 	mayNeedPrune bool
-	// hasCompared is true once a save has walked the copy.
-	hasCompared bool
+	// isQuickToWalk is true if the last comparison took less than quickWalk. The first one reads all inodes from the disk.
+	isQuickToWalk bool
 	// lastFull is the zero value unless the last commit has failed because the store was full.
 	lastFull fullStore
 

@@ -41,6 +41,7 @@ func TestTheRealDiskOfWorkspacesConforms(t *testing.T) {
 				Table:    &mnt.Kernel{}, Threads: &deadline.Budget{}, Log: slog.New(slog.DiscardHandler), ReleaseLayers: func(string) {},
 			})
 			must(t, err)
+			copies.Start(func(string, mnt.Dev) {})
 			return workspace.NodeDisk(copies)
 		}
 		reboot := func() {

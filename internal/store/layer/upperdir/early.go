@@ -140,7 +140,7 @@ func (p *earlyPass) readFile(ctx context.Context, upper *directory, e *format.En
 	}
 	file.ctime = e.Inode.Ctime
 	err = upper.load(e)
-	file.hasXattrs = err != nil || !e.Inode.LacksOrigin // after an error, the freeze looks for itself
+	file.hasXattrs = err != nil || len(e.Xattrs) > 0 || !e.Inode.LacksOrigin // after an error, the freeze looks for itself
 	return nil
 }
 

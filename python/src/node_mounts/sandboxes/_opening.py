@@ -328,7 +328,7 @@ class Opening:
                 for binding in bindings:  # its templates could still create the workspaces
                     await api.delete(BINDINGS, binding.object)
                 await delete_generated(self._call(PURGE_TIMEOUT).api, self._request.namespace, generated)
-                await delete_unopened(api, claim, named)
+                await delete_unopened(self._call(RELEASE_TIMEOUT), claim, named)
                 return
         except Exception as error:
             cause.add_note(f"A SandboxClaim or a temporary workspace may stay until it expires: {error}")

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable
 
-from .._api import BINDINGS, CLAIMS, WORKSPACES, Api, is_observed, unless_not_found
+from .._api import BINDINGS, CLAIMS, WORKSPACES, Api, unless_not_found
 from .._bindings import Binding, may_be_temporary
 from .._errors import timeout_error
 from .._object_names import Names, ObjectName
@@ -69,17 +69,16 @@ async def delete_generated(api: Api, namespace: str, names: Collection[str]) -> 
     await _until_purged(api, found)
 
 
-async def delete_unopened(api: Api, claim: Json, names: Collection[str]) -> None:
-    """Deletes the workspaces that a refused call has created for its deleted claim, unless a node has opened them."""
-    namespace, claimed_at = claim["metadata"]["namespace"], claim["metadata"]["creationTimestamp"]
-    for found in await _read_created(api, namespace, names):
-        if found["metadata"]["creationTimestamp"] < claimed_at or not found["spec"].get("fromTemplate"):
+async def delete_unopened(call: Operations, claim: Json, names: Collection[str]) -> None:
+    """Deletes the workspaces that a refused call has created for its deleted claim, unless anything else uses them."""
+    api, namespace, claimed_at = call.api, claim["metadata"]["namespace"], claim["metadata"]["creationTimestamp"]
+    for o in await _read_created(api, namespace, names):
+        is_new = o["metadata"]["creationTimestamp"] >= claimed_at and o["spec"].get("fromTemplate")
+        if not is_new or was_opened(o):
             continue
-        with unless_not_found():
-            o = await api.watch(WORKSPACES, found, is_observed)  # it may adopt retained files
-            if is_observed(o) and not was_opened(o) and not await _has_successor(api, claim):
-                await api.delete(WORKSPACES, o)
-                await until_deleted(api, WORKSPACES, o)
+        bindings = map(Binding, await api.list(BINDINGS, namespace, ""))
+        if not any(o["metadata"]["name"] in binding.workspaces(binding.entries).values() for binding in bindings):
+            await call.workspaces.delete_unless_opened(o)
 
 
 async def _read_created(api: Api, namespace: str, names: Collection[str]) -> list[Json]:
@@ -88,13 +87,6 @@ async def _read_created(api: Api, namespace: str, names: Collection[str]) -> lis
         return found
     await api.transport.sleep(SETTLE_TIME)  # the controller may be about to create the others
     return await _read(api, namespace, names)
-
-
-async def _has_successor(api: Api, claim: Json) -> bool:
-    with unless_not_found():
-        current = await api.get(CLAIMS, claim["metadata"]["namespace"], claim["metadata"]["name"])
-        return bool(current["metadata"]["uid"] != claim["metadata"]["uid"])
-    return False
 
 
 async def _read(api: Api, namespace: str, names: Iterable[str]) -> list[Json]:

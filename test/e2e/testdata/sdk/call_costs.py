@@ -3,6 +3,7 @@
 import argparse
 import json
 import time
+from datetime import timedelta
 
 import k8s_agent_sandbox
 from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, output
@@ -24,7 +25,8 @@ arguments = parser.parse_args()
 
 meter, user = Meter(), User()
 ours, plain = SandboxClient(**OPTIONS), k8s_agent_sandbox.SandboxClient(CONNECTION)
-mounts = [KEYS, Workspace("app", "app", size="512Mi" if arguments.copies == 1 else "4Gi")]
+size = "512Mi" if arguments.copies == 1 else "4Gi"
+mounts = [KEYS, Workspace("app", "app", size=size, save_interval=timedelta(hours=1))]  # Only the calls may save.
 commands = []
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+from datetime import timedelta
 from urllib.request import urlopen
 
 import pytest
@@ -36,8 +37,10 @@ def ready_condition(pod):
 
 def test_one_call_continues_a_sandbox_whose_node_is_lost(ada):
     sandboxes = SandboxClient(**OPTIONS, idle_timeout=3600)
-    mounts = [KEYS, Workspace("agent", "home", size="16Mi"), ada.app]
+    app = Workspace("app", "app", size="64Mi", save_interval=timedelta(hours=1))  # "unsaved" must stay so
+    mounts = [KEYS, Workspace("agent", "home", size="16Mi"), app]
     grace = User()
+    grace.call["mounts"] = [KEYS, app]
     sandbox, graces = sandboxes.create_sandbox(POOL, user=ada.name, mounts=mounts), sandboxes.create_sandbox(POOL, **grace.call)
     assert node_of(sandbox) == node_of(graces) == LOST_NODE
     output(sandbox, "echo saved | tee work ~/settings")

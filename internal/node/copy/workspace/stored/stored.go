@@ -156,9 +156,6 @@ func (s *Store) Release(ctx context.Context, w Writer) error {
 		if indexOfTakeover(*r, w.ID) >= 0 {
 			return records.ErrUnchanged
 		}
-		if r.IsLockedBy(w.ID) && r.Newest().Automatic {
-			_ = r.MarkRequested("") // users return to the last state of a mount
-		}
 		return r.Release(w.ID)
 	})
 	if errors.Is(err, records.ErrPurged) {
