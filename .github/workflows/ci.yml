@@ -27,19 +27,19 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - id: go
         run: echo "version=$(go env GOVERSION)" >>"$GITHUB_OUTPUT"
       # containerd and gVisor take five minutes to compile.
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: ~/.cache/node-mounts/runtimes-*
           key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes', 'tools/assets.txt') }}
       # It is saved only when a dependency or the compiler's flags change: our own packages compile quickly.
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/go-build

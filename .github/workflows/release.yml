@@ -46,14 +46,14 @@ jobs:
           tools/version set "${GITHUB_REF_NAME#v}"
           git diff --exit-code
           test "v$(tools/version)" = "$GITHUB_REF_NAME"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: .ci/run packages
       - run: make release
       # Uploaded before the test and downloaded by its ID, so that the tests' many dependencies cannot replace it.
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         id: upload
         with:
           name: dist
@@ -76,10 +76,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           artifact-ids: ${{ needs.build.outputs.artifact }}
           path: dist
@@ -127,7 +127,7 @@ jobs:
     permissions:
       id-token: write # trusted publishing and attestations
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           artifact-ids: ${{ needs.build.outputs.artifact }}
           path: dist

@@ -39,13 +39,13 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the upgrade starts from an earlier commit
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - id: go
         run: echo "version=$(go env GOVERSION)" >>"$GITHUB_OUTPUT"
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         with:
           path: ~/.cache/node-mounts/runtimes-*
           key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes', 'tools/assets.txt') }}
