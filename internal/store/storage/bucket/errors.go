@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -107,8 +108,8 @@ type response struct {
 	code   string
 }
 
-// errorCode matches words in camel case, which no key, token or account ID is.
-var errorCode = regexp.MustCompile(`^[A-Za-z]{0,4}[a-z]{2,20}([A-Z]{1,4}[a-z]{1,20}){0,8}$`)
+// errorCode matches words in camel case, which no key, token or account ID is. S3 prefixes those of KMS.
+var errorCode = regexp.MustCompile(`^(KMS\.)?[A-Za-z]{0,4}[a-z]{2,20}([A-Z]{1,4}[a-z]{1,20}){0,8}$`)
 
 func (r response) String() string {
 	if errorCode.MatchString(r.code) {
@@ -166,6 +167,11 @@ func (r response) meaning() (kind, string) {
 		return taken, "the object exists"
 	case r.hasStatus(http.StatusRequestedRangeNotSatisfiable):
 		return pastEnd, "the object is shorter"
+	// S3 passes on the errors of KMS with the status 400.
+	case r.hasCode("KMS.ThrottlingException", "ThrottlingException", "KMS.KMSInternalException", "KMS.DependencyTimeoutException"):
+		return transient, "KMS is overloaded, so enable S3 Bucket Keys, or raise the request quota of KMS"
+	case strings.HasPrefix(r.code, "KMS."):
+		return permanent, "check that the bucket's KMS key exists and is enabled, and that the credentials may use it"
 	case r.hasCode("RequestTimeTooSkewed"):
 		return permanent, "correct the clock of the node or of the server"
 	case r.hasCode("InvalidObjectState", "BlobArchived"):
