@@ -35,6 +35,7 @@ func sessionPolicy(r Role, m grant.Mount) string {
 	}
 	if m.Mode == grant.ReadWrite {
 		objects.Action = append(objects.Action, "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload")
+		objects.Action = append(objects.Action, "s3:GetObjectTagging", "s3:PutObjectTagging") // a rename copies the tags
 	}
 	all := []statement{list, objects}
 	if isAWS && r.STSEndpointURL == "" {

@@ -86,7 +86,7 @@ func TestAPolicyNamesOnePartOfOneBucket(t *testing.T) {
 			`{"Effect":"Allow","Action":["s3:GetObject"],"Resource":"arn:aws:s3:::datasets/taxi/*"}],` + version},
 		{"reader", bucket("datasets", grant.ReadWrite), `{"Statement":[` +
 			`{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":"arn:aws:s3:::datasets"},` +
-			`{"Effect":"Allow","Action":["s3:GetObject","s3:PutObject","s3:DeleteObject","s3:AbortMultipartUpload"],"Resource":"arn:aws:s3:::datasets/*"}],` + version},
+			`{"Effect":"Allow","Action":["s3:GetObject","s3:PutObject","s3:DeleteObject","s3:AbortMultipartUpload","s3:GetObjectTagging","s3:PutObjectTagging"],"Resource":"arn:aws:s3:::datasets/*"}],` + version},
 		{"amazon", bucket("datasets", grant.ReadOnly), `{"Statement":[` +
 			`{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":"arn:aws-cn:s3:::datasets"},` +
 			`{"Effect":"Allow","Action":["s3:GetObject"],"Resource":"arn:aws-cn:s3:::datasets/*"},` +
