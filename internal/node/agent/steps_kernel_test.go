@@ -252,6 +252,32 @@ func TestOnANodeWithSELinuxOnlyARuntimeThatRelabelsIsRefused(t *testing.T) {
 	absent(t, filepath.Join(n.SharedVolume, "h/never"))
 }
 
+// gofers are the processes of a gVisor Pod whose containers have yet to start.
+type gofers struct{ agent.Processes }
+
+func (g gofers) List(podUID string) ([]procs.Process, error) {
+	found, err := g.Processes.List(podUID)
+	for i := range found {
+		found[i].Gofer = true
+	}
+	return found, err
+}
+
+func TestOnANodeWithSELinuxTheTreeOfAGVisorPodPrecedesItsContainers(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.Policy.SELinux = true
+	n.Processes = gofers{n.Processes}
+	n.Restart()
+	p := n.RunningPod("pod")
+	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = "" })
+	p.Grant(home("h/1", "t"))
+	p.Reconcile()
+	if _, err := os.Stat(filepath.Join(n.SharedVolume, "h/1")); err != nil {
+		t.Errorf("the agent waits for a container: %v", err)
+	}
+}
+
 func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)

@@ -68,12 +68,13 @@ func (r *reconciler) readIDMap(ctx context.Context) (err error) {
 
 // checkSELinuxLabel returns errRelabels if the label of a running container shows that the runtime
 // relabels volumes. It waits until kubelet reports a container as running, because before that the
-// process may still be the runtime's own, which has no container label.
+// process may still be the runtime's own, which has no container label. A gofer of gVisor needs no
+// such wait, which would publish the tree too late: runsc refuses to start a sandbox that has a label.
 func (r *reconciler) checkSELinuxLabel() error {
 	processes, listErr := r.cfg.Processes.List(r.pod.UID) // an incomplete list may be enough
 	for _, p := range processes {
 		runsProcess := func(c plan.VolumeMount) bool { return c.ContainerID != "" && c.ContainerID == p.Container }
-		if !slices.ContainsFunc(r.pod.VolumeMounts, runsProcess) {
+		if !p.Gofer && !slices.ContainsFunc(r.pod.VolumeMounts, runsProcess) {
 			continue
 		}
 		labelled, err := r.cfg.Processes.HasContainerLabel(p)
