@@ -147,6 +147,10 @@ func nodeProblems(n nodeview.Node) (all []Result) {
 	if n.Facts.Relabels {
 		add(Fail, "the container runtime relabels volumes for SELinux, so the agent refuses all Pods", "Use nodes with SELinux off, or containerd with `enable_selinux = false`, which is its default.")
 	}
+	if n.Facts.RootOnBootDisk && n.CopyOnWrite != nil {
+		add(Warn, "kubelet has a disk of its own, but writable copies are on the boot disk",
+			"The scheduler counts only the space on kubelet's disk. Mount a directory of that disk at agent.root: docs/operations/capacity.md.")
+	}
 	if n.Facts.GVisorCaches {
 		add(Warn, "gVisor's directory cache keeps revoked mounts open and delays uploads", `Set dcache = "0" under [runsc_config] in the configuration of runsc. New Pods use it.`)
 	}

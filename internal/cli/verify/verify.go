@@ -150,7 +150,7 @@ func healthChecks() []Check {
 		},
 		{
 			Name:     "Nodes report no problem",
-			Impact:   "An agent reports an unreachable or outdated supervisor, SELinux relabelling, gVisor's directory cache, or a tree on the node's disk.",
+			Impact:   "An agent reports an unreachable or outdated supervisor, SELinux relabelling, gVisor's directory cache, copies on the boot disk, or a tree on the node's disk.",
 			Remedy:   "Follow the hint of each finding.",
 			evaluate: checkNodeReports,
 		},

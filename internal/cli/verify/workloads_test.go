@@ -110,14 +110,17 @@ func reportCases() map[string]testCase {
 	on := func(node string) func(*verify.Facts) { return spec(func(p *corev1.PodSpec) { p.NodeName = node }) }
 	caches := gatewayOn(func(n *nodeview.Node) { n.Facts.GVisorCaches = true })
 	return map[string]testCase{
-		"an unreachable supervisor":  {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Supervisor = &nodeview.Supervisor{Reason: "refused"} }), verify.Fail, "unreachable: refused"},
-		"no supervisor is needed":    {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Supervisor = nil }), verify.OK, "none"},
-		"an older supervisor":        {nodeReports, versions("v1.10.0", "v1.9.0"), verify.Warn, "(v1.9.0) is older than the agent (v1.10.0)"},
-		"a newer supervisor":         {nodeReports, versions("v1.9.0", "v1.10.0"), verify.OK, "none"},
-		"a development build":        {nodeReports, versions("v1.2.3", "(devel)"), verify.OK, "none"},
-		"a tree on the disk":         {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Pods[0].Tree = "ext4" }), verify.Fail, "sandbox is ext4"},
-		"SELinux without labels":     {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Facts.SELinux = true }), verify.OK, "none"},
-		"gVisor's cache":             {nodeReports, caches, verify.Warn, "directory cache"},
+		"an unreachable supervisor": {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Supervisor = &nodeview.Supervisor{Reason: "refused"} }), verify.Fail, "unreachable: refused"},
+		"no supervisor is needed":   {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Supervisor = nil }), verify.OK, "none"},
+		"an older supervisor":       {nodeReports, versions("v1.10.0", "v1.9.0"), verify.Warn, "(v1.9.0) is older than the agent (v1.10.0)"},
+		"a newer supervisor":        {nodeReports, versions("v1.9.0", "v1.10.0"), verify.OK, "none"},
+		"a development build":       {nodeReports, versions("v1.2.3", "(devel)"), verify.OK, "none"},
+		"a tree on the disk":        {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Pods[0].Tree = "ext4" }), verify.Fail, "sandbox is ext4"},
+		"SELinux without labels":    {nodeReports, gatewayOn(func(n *nodeview.Node) { n.Facts.SELinux = true }), verify.OK, "none"},
+		"gVisor's cache":            {nodeReports, caches, verify.Warn, "directory cache"},
+		"copies on the boot disk": {nodeReports, gatewayOn(func(n *nodeview.Node) {
+			n.Facts.RootOnBootDisk, n.CopyOnWrite = true, &nodeview.CopyOnWrite{}
+		}), verify.Warn, "on the boot disk"},
 		"SELinux and gVisor's cache": {nodeReports, all(caches, gatewayOn(func(n *nodeview.Node) { n.Facts.Relabels = true })), verify.Fail, "refuses all Pods; gVisor"},
 
 		"a kernel without overlayfs":        {copyOnWrite, gatewayOn(func(n *nodeview.Node) { n.CopyOnWrite.Problem = "no overlayfs" }), verify.Fail, "no overlayfs"},

@@ -64,6 +64,8 @@ type Facts struct {
 	RootPropagation    Propagation `json:"root_propagation"`
 	// KubeletFound reports whether the configured kubelet directory contains "pods".
 	KubeletFound bool `json:"kubelet_found"`
+	// RootOnBootDisk reports whether the agent's root is on the node's root filesystem, although kubelet's directory is not.
+	RootOnBootDisk bool `json:"root_on_boot_disk,omitempty"`
 	// SELinux reports whether SELinux is enabled. Relabels reports whether a container has its own
 	// label, which means that the runtime relabels volumes.
 	SELinux  bool `json:"selinux"`

@@ -55,6 +55,7 @@ func Gather(ctx context.Context, n Node) nodeview.Facts {
 		KubeletPropagation: Propagation(n.Mounts, n.Host, n.Kubelet),
 		RootPropagation:    Propagation(n.Mounts, n.Host, n.Root),
 		KubeletFound:       n.kubeletFound(ctx),
+		RootOnBootDisk:     n.rootIsLeftOnBootDisk(),
 		SELinux:            n.SELinux,
 	}
 	for _, c := range SharedVolumes(ctx, n) {
@@ -65,6 +66,14 @@ func Gather(ctx context.Context, n Node) nodeview.Facts {
 		}
 	}
 	return f
+}
+
+// rootIsLeftOnBootDisk detects a node that has moved kubelet to another disk, as EKS does with local SSDs.
+func (n Node) rootIsLeftOnBootDisk() bool {
+	boot, isVisible := mnt.FindMount(n.Host, "/")
+	root, _ := mnt.FindMount(n.Mounts, n.Root)
+	kubelet, _ := mnt.FindMount(n.Mounts, n.Kubelet)
+	return isVisible && root.Dev == boot.Dev && kubelet.Dev != boot.Dev
 }
 
 // Propagation returns the propagation type of dir according to own, the caller's mount table. A

@@ -86,6 +86,21 @@ func TestPropagationIsThatOfTheCoveringMount(t *testing.T) {
 	}
 }
 
+func TestARootThatKubeletHasLeftOnTheBootDiskIsNoticed(t *testing.T) {
+	boot, ssd := mnt.Mount{Point: "/", Dev: mnt.Dev{Major: 259}}, mnt.Mount{Dev: mnt.Dev{Major: 9}}
+	for _, c := range []struct {
+		root, kubelet mnt.Mount
+		want          bool
+	}{{boot, boot, false}, {boot, ssd, true}, {ssd, ssd, false}, {ssd, boot, false}} {
+		c.root.Point, c.kubelet.Point = "/var/lib/agent", "/var/lib/kubelet"
+		c.root.ID, c.kubelet.ID = 1, 2
+		n := Node{Host: []mnt.Mount{boot}, Mounts: []mnt.Mount{c.root, c.kubelet}, Root: c.root.Point, Kubelet: c.kubelet.Point}
+		if got := n.rootIsLeftOnBootDisk(); got != c.want {
+			t.Errorf("got %v for the root on %v and kubelet on %v", got, c.root.Dev, c.kubelet.Dev)
+		}
+	}
+}
+
 func TestKubeletIsFoundByItsPodsDirectory(t *testing.T) {
 	node := t.TempDir()
 	if err := errors.Join(
