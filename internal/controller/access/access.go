@@ -76,7 +76,7 @@ func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod 
 		return nil, err
 	}
 	if !mayUse {
-		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it; the policy default needs a ClusterRoleBinding", a.Author.Name, a.PolicyName()), nil
+		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it; it must come from RBAC, not from a cloud's IAM, and the policy default needs a ClusterRoleBinding", a.Author.Name, a.PolicyName()), nil
 	}
 	if pod.Name == "" {
 		return nil, nil
@@ -87,7 +87,7 @@ func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod 
 		return nil, err
 	}
 	if !mayExec {
-		return deny("the author %s may not apply the MountPolicy %s to the Pod %s: ask an administrator for create on pods/exec", a.Author.Name, a.PolicyName(), pod.Name), nil
+		return deny("the author %s may not apply the MountPolicy %s to the Pod %s: ask an administrator for create on pods/exec, from RBAC and not from a cloud's IAM", a.Author.Name, a.PolicyName(), pod.Name), nil
 	}
 	return nil, nil
 }
