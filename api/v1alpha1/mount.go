@@ -304,6 +304,11 @@ type SecretSource struct {
 	// +kubebuilder:validation:Maximum=511
 	// +optional
 	DefaultMode int32 `json:"defaultMode,omitempty"`
+	// optional mounts an empty directory while the Secret does not exist, unless another mount of the Pod requires the
+	// Secret. A Secret that exists but is not mountable, or that names another owner, is still refused.
+	//
+	// +optional
+	Optional bool `json:"optional,omitzero"`
 }
 
 // PersistentVolumeClaimSource is a PersistentVolumeClaim, or a directory in it.

@@ -594,6 +594,11 @@ spec:
                               $(metadata.labels['KEY'])
                             rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                               && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        optional:
+                          description: |-
+                            optional mounts an empty directory while the Secret does not exist, unless another mount of the Pod requires the
+                            Secret. A Secret that exists but is not mountable, or that names another owner, is still refused.
+                          type: boolean
                       required:
                       - name
                       type: object

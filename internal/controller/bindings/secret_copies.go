@@ -52,10 +52,11 @@ type secretUse struct {
 // secretCopyState is the state of one copy of a Pod.
 type secretCopyState struct {
 	secretUse
-	watched string    // the original's resource version in the watch's cache before the last sync
-	poll    bool      // the watch may not report the original's next change
-	retryAt time.Time // when to sync again without an event; zero for never
-	backoff time.Duration
+	optional bool      // all mounts accept an empty copy in place of an original that does not exist
+	watched  string    // the original's resource version in the watch's cache before the last sync
+	poll     bool      // the watch may not report the original's next change
+	retryAt  time.Time // when to sync again without an event; zero for never
+	backoff  time.Duration
 }
 
 // secretOf returns the name of the Secret that the agent reads for m, or "".
@@ -150,8 +151,8 @@ func (r *secretCopyReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 	states := map[secret.Copy]secretCopyState{}
 	var deadlines []time.Time
 	var used []string
-	for c := range r.copiesToSync(&pod, desired.mounts) {
-		state := r.syncIfDue(ctx, &pod, c)
+	for c, optional := range r.copiesToSync(&pod, desired.mounts) {
+		state := r.syncIfDue(ctx, &pod, c, optional)
 		states[c] = state
 		if !state.direct {
 			used = append(used, c.Name(string(pod.UID)))
@@ -172,39 +173,42 @@ func (r *secretCopyReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 	return r.requeueAtFirst(append(deadlines, deletions...)), nil
 }
 
-// copiesToSync returns the set of a Pod's copies. It includes those of entries whose revocation is waiting for the
-// grace period.
+// copiesToSync returns a Pod's copies, and whether each is optional. It includes those of entries whose revocation is
+// waiting for the grace period.
 func (r *secretCopyReconciler) copiesToSync(pod *corev1.Pod, desired []desiredMount) map[secret.Copy]bool {
-	copies := map[secret.Copy]bool{}
-	for _, m := range desired {
-		if m.secretCopy.Original != "" {
-			copies[m.secretCopy] = true
-		}
-	}
+	copies, required := map[secret.Copy]bool{}, map[secret.Copy]bool{}
 	for _, m := range r.managedMounts(pod) {
 		if c, isCopy := secret.ParseCopy(string(pod.UID), m.Secret); isCopy {
-			copies[c] = true
+			state, _ := r.secretCopyStateOf(pod, c)
+			copies[c] = state.optional
+		}
+	}
+	for _, m := range desired {
+		if c := m.secretCopy; c.Original != "" {
+			isOptional := m.spec.Secret != nil && m.spec.Secret.Optional
+			required[c] = required[c] || !isOptional
+			copies[c] = !required[c]
 		}
 	}
 	return copies
 }
 
 // syncIfDue syncs an original if it is new, has changed or is due for a retry, and returns its state.
-func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, c secret.Copy) secretCopyState {
+func (r *secretCopyReconciler) syncIfDue(ctx context.Context, pod *corev1.Pod, c secret.Copy, optional bool) secretCopyState {
 	state, known := r.secretCopyStateOf(pod, c)
 	watched := ""
 	if o, reported := r.watch.Get(pod.Namespace, c.Original).(client.Object); reported {
 		watched = o.GetResourceVersion()
 	}
-	hasChanged := !known || watched != state.watched
+	hasChanged := !known || watched != state.watched || optional != state.optional
 	isRetryDue := !state.retryAt.IsZero() && !r.Clock.Now().Before(state.retryAt)
 	if hasChanged || isRetryDue {
-		use := r.sync(ctx, pod, c, state.secretUse)
+		use := r.sync(ctx, pod, c, optional, state.secretUse)
 		// After a failure no event may follow: a Secret without the label is not watched, and may yet be created with
 		// the Pod as its owner.
 		failed := !use.synced || use.problem != ""
 		watchIsBehind := !use.direct && use.version != watched
-		state = secretCopyState{secretUse: use, watched: watched, poll: failed || watchIsBehind, backoff: state.backoff}
+		state = secretCopyState{secretUse: use, optional: optional, watched: watched, poll: failed || watchIsBehind, backoff: state.backoff}
 	}
 	// The copies are not watched either. If a user deletes one, the only sign is that the agent refuses the mount.
 	needsRetry := state.poll || r.agentRefuses(pod, c.Original)
@@ -233,7 +237,7 @@ func secretCopyOf(pod *corev1.Pod, m grant.Mount) secret.Copy {
 }
 
 // sync reads an original, and writes or deletes the Pod's copy. previous is how the Pod has used the original so far.
-func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secret.Copy, previous secretUse) secretUse {
+func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secret.Copy, optional bool, previous secretUse) secretUse {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
 	name, duplicate := c.Original, c.Name(string(pod.UID))
@@ -258,7 +262,10 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secr
 		return needsNoCopy
 	}
 	r.written.set(client.ObjectKeyFromObject(pod), duplicate, credential{exists: true})
-	if problem != "" {
+	isAbsent := original == nil || original.DeletionTimestamp != nil
+	if isAbsent && optional {
+		original = &corev1.Secret{}
+	} else if problem != "" {
 		err := r.deleteCopy(ctx, pod.Namespace, duplicate)
 		if err != nil {
 			log.FromContext(ctx).Error(err, "failed to delete the copy of a Secret")
@@ -272,7 +279,8 @@ func (r *secretCopyReconciler) sync(ctx context.Context, pod *corev1.Pod, c secr
 			remedy := "delete the Secret " + duplicate + " if it is immutable or not of type Opaque, or else see the controller's log"
 			return secretUse{revoked: true, problem: "cannot copy the Secret " + name + ": " + remedy}
 		}
-		return secretUse{problem: "cannot copy the Secret " + name + ": see the controller's log", awaitsAPIServer: isOutage(err)}
+		// The copy may still have the keys of a deleted original.
+		return secretUse{revoked: isAbsent, problem: "cannot copy the Secret " + name + ": see the controller's log", awaitsAPIServer: isOutage(err)}
 	}
 	return secretUse{synced: true, version: original.ResourceVersion}
 }

@@ -107,6 +107,40 @@ func TestASecretIsGrantedOnlyAfterItsCopyExistsAndIsNotPolled(t *testing.T) {
 	}
 }
 
+func TestAnOptionalSecretIsEmptyOnlyWhileItIsAbsent(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	optional := secretMount("keys", "keys")
+	optional.Secret.Optional = true
+	f.createObject("o", byName(pod), optional)
+	expect := func(value string, exists bool) {
+		t.Helper()
+		requeue := f.expectCopy(pod, "keys", value)
+		err := f.api.Get(f.Context(), client.ObjectKey{Namespace: namespace, Name: secretCopyName(pod, "keys")}, &corev1.Secret{})
+		if isPolled := requeue != 0; exists != (err == nil) || exists == isPolled {
+			t.Fatalf("reading the copy gives %v, and the Pod is requeued after %s", err, requeue)
+		}
+		f.expectReads(pod, secretCopyName(pod, "keys"))
+	}
+	expect("", true)
+	original := f.createMountable("keys", "one")
+	expect("one", true)
+	f.deleteMountable(original)
+	expect("", true)
+
+	unlabelled := newSecret("keys", "private")
+	f.must(f.api.Create(f.Context(), unlabelled))
+	f.restart(interceptor.Funcs{})
+	expect("", false)
+
+	f.delete(unlabelled)
+	f.createObject("required", byName(pod), secretMount("keys", "required"))
+	f.restart(interceptor.Funcs{})
+	if requeue := f.expectCopy(pod, "keys", ""); requeue == 0 {
+		t.Error("a mount that requires the Secret gets an empty copy")
+	}
+}
+
 func TestTheGrantAnnouncesEachVersionOfACopyAndKeepsItsHash(t *testing.T) {
 	f := newFixture(t)
 	pod := f.createPod("pod")
