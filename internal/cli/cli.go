@@ -152,7 +152,7 @@ func addCommands(root *cobra.Command, openBucket storecmd.BucketOpener) {
 	group("Read saved files", newArchive(), newCat(), newDiff(), newExport(), newLs())
 	group("Delete data", newDelete(), newDeleteUser(), newDiscard(), newDropHistory(), newReset(), newRetainedCommand())
 	group("Troubleshoot", newCanI(), newExplain(), newVerify())
-	group("Back up and administer", newRelayCommand(), storecmd.Command(openBucket))
+	group("Back up and administer", newRelayCommand(), storecmd.Command(openBucket), newTokenKey(), newUsage())
 }
 
 // allCommands returns cmd and all its descendants.

@@ -32,9 +32,9 @@ func sandboxReasons() []pythonReason {
 		{"FileFailed", "A call of the sandbox's files has failed, for example for lack of permission. The error is an OSError, whose errno names the cause.", "Remove the cause in the message, and repeat the call."},
 		{"NotMounted", "Another client has unmounted one of the sandbox's mounts, so no command runs.", "Mount it again with the sandbox's mount(). To do without any but the workdir, call its unmount()."},
 		{"WorkdirUnusable", "No shell can start in the sandbox's workdir.", "Check that the image has /bin/sh, and that a pool for roots gets a Root among its mounts. If a command has broken a root, rewind it. Otherwise call suspend(), so that the next command gets a new Pod with the same workspaces."},
-		{"RootUnusable", "The pool is not one for roots, or the root cannot run commands.", "Use a pool like examples/root/pool.yaml. If a command has broken the root, call Client.rewind()."},
+		{"RootUnusable", "The pool is not one for roots, or the root cannot run commands.", "Use a pool with root: true in the chart's values. If a command has broken the root, call Client.rewind()."},
 		{"TokenRefused", "The client lacks the token key, or its key does not match the Pod's public key.", "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the private key with whose public key the pool's Pods have started."},
-		{"RuntimeUnsupported", "The pool's template or the connection_config is for another runtime than sandboxd.", "Use a template like examples/coding-agent/pool.yaml, and a connection_config for sandboxd."},
+		{"RuntimeUnsupported", "The pool's template or the connection_config is for another runtime than sandboxd.", "Use a pool from the chart's value services, and a connection_config for sandboxd."},
 		{"RuntimeUnreachable", "The client cannot connect to the sandbox's sandboxd.", "Check that the Pod runs, and that a NetworkPolicy lets this client reach sandboxd's two ports. kubectl port-forward, the default outside a cluster, cannot reach a gVisor Pod."},
 	}
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -24,8 +25,8 @@ import (
 
 // statusOptions holds the flags of the status command.
 type statusOptions struct {
-	clusterFlags
-	format       printer.Format
+	operationFlags
+	workspace    string
 	nodes        bool
 	noAgents     bool
 	wantNone     bool
@@ -46,18 +47,25 @@ SandboxClaim, as NAME or sandboxclaim/NAME. If the Pod does not run, it shows wh
 It also queries the agents on the Pods' nodes, which requires create on pods/exec in their
 namespace. Unavailable values are shown as -, with the reason on standard error.
 
+With --user it shows the workspaces of a service's user, and the Pods that have their mounts. With
+--workspace it shows one workspace, why it is not ready or not saved, and the Pod that mounts it.
+
 With --watch it prints each mount, and then a line for every change until you press Ctrl-C.
 
 With --nodes it shows every node that has an agent, and the mounts of
 each Pod on it.`,
 		Example: `  node-mounts status -A
   node-mounts status sandbox -n datalayer-runtimes -o wide
+  node-mounts status --user ada --workspace app
   node-mounts status --watch
   node-mounts status --nodes`,
 		Args: cmdline.ArgsBetween(0, 1, "at most a POD"),
 		RunE: s.run,
 	}
-	s.addFlags(cmd)
+	s.clusterFlags.addFlags(cmd)
+	s.addUserFlags(cmd)
+	cmd.Flags().StringVar(&s.workspace, "workspace", "", "show the workspace with this `name`")
+	cmdline.CheckFlag(cmd, "workspace", checkUserName)
 	cmd.Flags().BoolVarP(&s.allNamespaces, "all-namespaces", "A", false, "list Pods in all namespaces")
 	s.addAgentNamespaceFlag(cmd)
 	cmd.Flags().BoolVar(&s.noAgents, "no-agents", false, "do not query the agents; their columns show -")
@@ -70,7 +78,18 @@ each Pod on it.`,
 }
 
 func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
+	hasOwner := s.forUser != "" || s.workspace != ""
+	hasOtherMode := s.wantNone || s.nodes || s.watchChanges
 	switch {
+	case hasOwner && hasOtherMode, hasOwner && len(args) > 0:
+		return cmdline.Usage(errors.New("--user and --workspace cannot be combined with POD, --nodes, --watch or --expect-none"), "")
+	case s.workspace != "" && s.allNamespaces:
+		return cmdline.Usage(errors.New("--workspace cannot be combined with -A: use -n"), "")
+	case s.workspace != "":
+		s.timeout = defaultWait
+		return s.operate(cmd.Context(), cmd, noPod, s.showWorkspace)
+	case hasOwner:
+		return s.showUser(cmd)
 	case s.wantNone && s.nodes, s.wantNone && len(args) > 0:
 		return cmdline.Usage(fmt.Errorf("--expect-none cannot be combined with POD or --nodes"), "")
 	case s.nodes && len(args) > 0:
@@ -155,6 +174,15 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 	if err != nil {
 		return err
 	}
+	pod, starting := s.describePod(ctx, errOut, c, p)
+	if s.format.IsStructured() {
+		return printer.WriteDocument(out, s.format, pod)
+	}
+	return s.writePodTables(out, pod, starting)
+}
+
+// describePod returns all that is known about a Pod's mounts, and the results of waitingTargets.
+func (s *statusOptions) describePod(ctx context.Context, errOut io.Writer, c *session, p *corev1.Pod) (podSummary, map[string]string) {
 	sums := []podSummary{summarize(p, c.names)}
 	s.addAgentViews(ctx, errOut, c, sums)
 	starting := c.waitingTargets(ctx, p)
@@ -171,10 +199,7 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 			addWorkspace(sums[0].Targets, w)
 		}
 	}
-	if s.format.IsStructured() {
-		return printer.WriteDocument(out, s.format, sums[0])
-	}
-	return s.writePodTables(out, sums[0], starting)
+	return sums[0], starting
 }
 
 // writePodTables writes the tables of one Pod: the Pod itself, its targets, and its unmounted copies. waiting has

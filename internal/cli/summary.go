@@ -77,6 +77,8 @@ type podSummary struct {
 	Leaked    *int            `json:"leaked,omitempty"`
 	Targets   []targetSummary `json:"targets"`
 	Copies    []grant.Copy    `json:"unmounted_copies,omitempty"`
+
+	userIDs []string // of the grant's entries
 }
 
 // targetSummary is the state of one target. Kind through MountBinding come from the grant, and are empty
@@ -124,6 +126,9 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 		s.State = statePending
 		s.Hash = set.Hash
 		s.Desired = len(set.Mounts) + len(set.Refused)
+		for _, m := range set.Mounts {
+			s.userIDs = append(s.userIDs, m.User)
+		}
 	}
 	var status *grant.Status
 	if ready, ok := p.Annotations[names.Ready]; ok {
