@@ -6,6 +6,13 @@
 
 ARG GO_VERSION=1.26
 
+# sandboxd is the runtime of agent-sandbox's SDK. That project releases no image of it.
+FROM --platform=${BUILDPLATFORM:-linux} golang:${GO_VERSION}-bookworm AS sandboxd
+ARG TARGETARCH
+# go install puts a program for another architecture into a subdirectory.
+RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go install -ldflags '-s -w' sigs.k8s.io/agent-sandbox/packages/sandboxd/cmd/sandboxd@v1.0.12 && \
+    mv "$(find /go/bin -name sandboxd)" /sandboxd
+
 FROM --platform=${BUILDPLATFORM:-linux} golang:${GO_VERSION}-bookworm AS build
 ENV CGO_ENABLED=0
 WORKDIR /src
@@ -48,6 +55,7 @@ RUN /tmp/image/mount-s3 /out
 FROM debian:bookworm-slim
 COPY image /tmp/image
 RUN /tmp/image/install && rm -r /tmp/image
+COPY --from=sandboxd /sandboxd /usr/local/bin/
 COPY --from=build /out/ /usr/local/bin/
 # This one is last because it may copy nothing. Without BuildKit, a COPY after such a one fails (moby/moby#37965).
 COPY --from=mount-s3 /out/ /

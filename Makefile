@@ -88,8 +88,9 @@ check-api:
 check-lint: export GOLANGCI_LINT_CACHE = $(shell $(ASSET) -cache)/lint$(subst /,-,$(CURDIR))
 check-lint:
 	@for m in . $(MODULES); do (set -x; cd $$m && GOGC=400 GOMEMLIMIT=4GiB $(ASSET) golangci-lint -- golangci-lint run ./...) || exit; done
+check-python: PYTHON_EXAMPLES = ../examples/production ../examples/service
 check-python: $(call assets,kubernetes helm commands) ## lint, type-check and test the Python client (python3-venv, micromamba)
-	cd python && $(ASSET) python-test -- sh -c 'ruff check . ../examples/service && ruff format --diff . ../examples/service && mypy'
+	cd python && $(ASSET) python-test -- sh -c 'ruff check . $(PYTHON_EXAMPLES) && ruff format --diff . $(PYTHON_EXAMPLES) && mypy'
 	cd python && PYTHONPATH=$$($(ASSET) openai-agents) $(ASSET) python-test -- mypy src/node_mounts/openai_agents.py
 	cd python && GOGC=400 $(ASSET) python-test -- pytest -q
 check-workflows: ## lint the GitHub workflows and the scripts (micromamba)

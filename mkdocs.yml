@@ -134,6 +134,7 @@ nav:
           - reference/python.md
           - reference/crds.md
           - Helm values: reference/chart.md   # tools/site/hooks.py creates it from the chart's README
+          - reference/services.md
           - reference/annotations.md
           - reference/flags.md
       - Behavior:

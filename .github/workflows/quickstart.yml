@@ -45,6 +45,7 @@ jobs:
           node-mounts verify --probe
           docker build --target root -t ghcr.io/datalayer/node-mounts-root:0.1.0 .
           kind load docker-image ghcr.io/datalayer/node-mounts-root:0.1.0 --name node-mounts-quickstart
-          kubectl apply -f examples/root/pool.yaml
+          helm upgrade node-mounts charts/node-mounts -n node-mounts-system --reset-then-reuse-values \
+            --set-json 'services.coding-agent.pools.any-image={"root": true, "image": "ghcr.io/datalayer/node-mounts-root:0.1.0", "reserve": 0}'
           kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/any-image
       - run: make quickstart-clean

@@ -11,6 +11,10 @@ profile: ""
 # @schema servedNamespaces
 namespaces: [datalayer-runtimes]
 
+# Services that run sandboxes with agent-sandbox, by name: `{coding-agent: {pools: {assistants: {image: acme/agent:v1}}}}`. Each gets warm pools, a MountPolicy, a service account with its rights, and a token key: see docs/reference/services.md. Any service also enables what the profile `sandboxes` does.
+# @schema services
+services: {}
+
 # Allow the agent to read a Secret that a grant names and its Pod owns. Adds a Role with `secrets: get` in each served namespace, and lets the controller read and write Secrets there, to copy those that have opted in. Cannot be combined with serving all namespaces. Off, unless the profile enables it.
 # @schema boolean
 credentials: null
@@ -501,6 +505,12 @@ networkPolicy:
   # CIDRs of the nodes. Needed if the network plugin does not allow kubelet's probes by default.
   # @schema [cidr]
   nodeCidrs: []
+  # Addresses of a DNS cache on each node, such as NodeLocal DNSCache. EKS's VPC CNI blocks link-local ones that are not listed.
+  # @schema [cidr]
+  dnsCacheCidrs: [169.254.20.10/32]
+  # Include IPv6 addresses in the policies. Set `false` for Azure Network Policy Manager, which ignores a whole policy that has one. On, unless Helm finds that plugin in the cluster.
+  # @schema boolean
+  ipv6: null
 
 monitoring:
   # Add the `prometheus.io/scrape`, `port` and `path` annotations to the Pods.

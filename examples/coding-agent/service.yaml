@@ -12,13 +12,3 @@ spec:
       workingDir: /srv
       env:
         - {name: NODE_MOUNTS_TOKEN_KEY, valueFrom: {secretKeyRef: {name: sandbox-token-key, key: key}}}
----
-# agent-sandbox's own NetworkPolicy admits only its router.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata: {name: coding-agent, namespace: datalayer-runtimes}
-spec:
-  podSelector: {matchLabels: {app: assistant}}
-  ingress:
-    - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: coding-agent}}}]
-      ports: [{port: 24801}, {port: 24802}]

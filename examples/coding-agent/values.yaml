@@ -1,4 +1,9 @@
-profile: sandboxes                # enables repositories, Secrets, images, volumes and writable copies
-controller:
-  labels:                         # only agent-sandbox may link a Pod to a SandboxClaim, and so to its mounts
-    agents.x-k8s.io/claim-uid: ["system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"]
+# Values of the chart for the quickstart. docs/reference/services.md describes them.
+services:
+  coding-agent:
+    repositories: ["https://github.com/jpvanhal/*"]
+    pools:
+      assistants:
+        image: python:3.11        # yours; it needs /bin/sh
+        replicas: 3
+        reserve: 600Mi            # disk space for each warm Pod: enough for the example's workspace of 256Mi

@@ -1,4 +1,4 @@
-# Values of the chart for production. docs/operations/production.md adds the image and the bucket, and
+# Sizes and monitoring for production. Pass this file to Helm before your own values, or copy what you need.
 # docs/operations/capacity.md explains the sizes.
 
 profile: sandboxes                  # enables workspaces, repositories, Secrets, images and volumes

@@ -81,7 +81,7 @@ async def report_error(_: Request, error: NodeMountsError) -> Response:
 
 async def open_sandbox(user: str, name: str, **base: Any) -> AsyncSandbox:
     """Joins the conversation's sandbox, or wakes it. Only a call with a base creates the workspace."""
-    mounts = [Secret("keys", "$(user)-keys"), Workspace("app", name, **base)]
+    mounts = [Secret("keys", "$(user)-keys", optional=True), Workspace("app", name, **base)]
     return await sandboxes.create_sandbox(POOL, user=user, mounts=mounts, labels=LABELS)
 
 

@@ -1,5 +1,5 @@
-# Uses the account, the token key, the policy and the pool of examples/coding-agent. There is no Service, because the
-# replicas listen only on loopback.
+# Uses the account, the token key, the policy and the pool of examples/coding-agent/values.yaml. There is no Service,
+# because the replicas listen only on loopback.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: conversations, namespace: coding-agent}

@@ -30,7 +30,7 @@ func isRootContainer() bool {
 func checkRootContainer() error {
 	if !isRootContainer() {
 		return cmdline.Usage(errors.New("this container does not run the root image, so no mount can be its root"),
-			"use a pool like examples/root/pool.yaml, or another target than "+rootfs.Target)
+			"use a pool with root: true in the chart's values, or another target than "+rootfs.Target)
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ func newRootCommands(o *options) *cobra.Command {
 		Use:   "root",
 		Short: "Make the mount " + rootfs.Target + " the container's root filesystem",
 		Long: `These commands are for a container of the root image, whose root becomes the mount
-with the target ` + rootfs.Target + `. examples/root/pool.yaml uses them.`,
+with the target ` + rootfs.Target + `. The chart's pools with root: true use them.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cmdline.FlagError(cmd, errors.New("a command is required: start or check"))

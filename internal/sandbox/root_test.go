@@ -27,7 +27,7 @@ const (
 	machineDir = "/machine"
 )
 
-// rootContainer is a chroot of the root image, with the volumes of examples/root/pool.yaml. The test plays the node
+// rootContainer is a chroot of the root image, with the volumes of the chart's root pools. The test plays the node
 // agent, and turns that same directory into a root with this machine's programs. test/e2e has real containers and pivots.
 type rootContainer struct {
 	t         *testing.T

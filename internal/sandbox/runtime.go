@@ -40,7 +40,7 @@ func newRuntime(o *options) *cobra.Command {
 		Use:   "runtime",
 		Short: "Run sandboxd, the runtime of agent-sandbox's SDK, in a warm Pod",
 		Long: `sandboxd runs before the Pod is claimed, and each of its commands gets the mounts and
-the keys of that moment. examples/coding-agent/pool.yaml uses these commands.`,
+the keys of that moment. The chart's pools use these commands.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cmdline.FlagError(cmd, errors.New("a command is required: init, start, run or pause"))
@@ -51,7 +51,7 @@ the keys of that moment. examples/coding-agent/pool.yaml uses these commands.`,
 }
 
 func newRuntimeInit(o *options) *cobra.Command {
-	var dir, keyFile, podUID string
+	var dir, keyFile, podUID, sandboxd string
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Prepare the Pod, as an init container",
@@ -67,6 +67,11 @@ Then publish the token, encrypted for the service, as this container's terminati
 			}
 			if err := copySelf(dir); err != nil {
 				return cmdline.WithHint(fmt.Errorf("copy this binary: %w", err), "set --dir to the mountPath of a writable emptyDir")
+			}
+			if sandboxd != "" {
+				if err := copyProgram(sandboxd, dir, "sandboxd"); err != nil {
+					return fmt.Errorf("copy sandboxd: %w", err)
+				}
 			}
 			if err := replaceFile(dir, tokenDigestName, []byte(token.digest), 0o644); err != nil {
 				return fmt.Errorf("write the token's digest: %w", err)
@@ -84,6 +89,7 @@ Then publish the token, encrypted for the service, as this container's terminati
 	f := cmd.Flags()
 	f.StringVar(&dir, "dir", defaultRuntimeDir, "the `directory` that the Pod's containers share")
 	f.StringVar(&keyFile, "public-key-file", "", "the PEM `file` with the RSA public key of the service that uses the pool")
+	f.StringVar(&sandboxd, "sandboxd", "", "copy this `file` into the directory too, as sandboxd")
 	f.StringVar(&podUID, "pod-uid", "", "the Pod's metadata.uid")
 	return cmd
 }

@@ -41,7 +41,7 @@ func newPodToken(keyFile, podUID string) (podToken, error) {
 	key, err := readPublicKey(keyFile)
 	if err != nil {
 		return podToken{}, cmdline.Usage(fmt.Errorf("read the service's public key: %w", err),
-			"create the ConfigMap that the Pod mounts at --public-key-file, with the output of `openssl pkey -pubout`")
+			"create the ConfigMap that the Pod mounts at --public-key-file: repeat `helm upgrade`, or run `node-mounts token-key`")
 	}
 	random := make([]byte, tokenBytes)
 	rand.Read(random)

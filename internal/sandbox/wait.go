@@ -66,12 +66,14 @@ so the Pod's restartPolicy must not be Never.`,
 }
 
 // copySelf copies the running binary into dir.
-func copySelf(dir string) error {
-	binary, err := os.ReadFile("/proc/self/exe")
+func copySelf(dir string) error { return copyProgram("/proc/self/exe", dir, binaryName) }
+
+func copyProgram(file, dir, name string) error {
+	binary, err := os.ReadFile(file)
 	if err != nil {
 		return err
 	}
-	return replaceFile(dir, binaryName, binary, 0o755)
+	return replaceFile(dir, name, binary, 0o755)
 }
 
 // replaceFile writes a file by a rename, because an init container may run again while the previous one is in use.

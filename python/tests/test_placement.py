@@ -5,15 +5,16 @@ import secrets
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from functools import cache
 from typing import Any, cast
 
 import pytest
-import yaml
-from cluster import NAMESPACE, REPOSITORY, Cluster, Json, adas, until
+from cluster import NAMESPACE, Cluster, Json, adas, until
 from k8s_agent_sandbox.models import SandboxdInClusterConnectionConfig
 from kubernetes import config
 from kubernetes_asyncio import config as async_config
 from repository import URL, Repository
+from service import render
 from warm_pool import HINT, NODES, READY, WarmPool
 
 from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
@@ -27,12 +28,17 @@ OPTIONS: Json = {"policy": "assistants", "namespace": NAMESPACE, "user": "ada", 
 CONNECTION = SandboxdInClusterConnectionConfig(mode="in-cluster-pod-ip")
 
 
+@cache
+def service_rules() -> list[Json]:
+    """Returns the rules of the chart's service, with one for each verb."""
+    rules = [rule for o in render({"example": {}}, "service-accounts") for rule in o.get("rules", ())]
+    return [rule | {"verbs": [verb]} for rule in rules for verb in rule["verbs"]]
+
+
 def add_account(cluster: Cluster, without: Collection[str] = ()) -> str:
-    """Returns a user with the example's rights, except for the rules with these resources and verbs."""
+    """Returns a user with a service's rights, except for the rules with these resources and verbs."""
     name = f"replica-{secrets.token_hex(4)}"
-    objects = yaml.safe_load_all((REPOSITORY / "examples/coding-agent/account.yaml").read_text())
-    rules = [rule for o in objects for rule in o.get("rules", ())]
-    rules = [rule for rule in rules if f"{rule['verbs'][0]} {rule['resources'][0]}" not in without]
+    rules = [rule for rule in service_rules() if f"{rule['verbs'][0]} {rule['resources'][0]}" not in without]
     cluster.create({"apiVersion": f"{RBAC}/v1", "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules})
     for scope, role in (("", "client"), ("Cluster", "delegate-assistants"), ("Cluster", name)):
         binding = {"apiVersion": f"{RBAC}/v1", "kind": f"{scope}RoleBinding", "metadata": {"generateName": "replica-"}}

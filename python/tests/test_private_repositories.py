@@ -14,18 +14,18 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 from agent import Agent
-from cluster import NAMESPACE, REPOSITORY, Cluster, Json, until
+from cluster import REPOSITORY, Cluster, Json
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes import config
-from kubernetes.client import ApiException, Configuration
+from kubernetes.client import Configuration
 from repository import Repository
+from service import SECRETS, install
 
 from node_mounts import Git, GitError, InvalidArgumentError, PolicyDeniedError, Secret, Workspace, expand_name
 from node_mounts._git import resolve
@@ -33,7 +33,6 @@ from node_mounts._git import resolve
 PAGE = (REPOSITORY / "docs/guides/mount-git.md").read_text()
 TOKEN = "hunter2-%s-'$(x)"
 ADA = "Ada.Lovelace@example.org"
-SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"
 
 
 def basic(username: str, token: str) -> str:
@@ -113,31 +112,11 @@ def server(repository: Repository, certificate: Path) -> Iterator[GitServer]:
         yield server
 
 
-def log_in_as_service(served: Cluster, file: Path) -> None:
-    """Writes a kubeconfig for the service account of the Python guide, which gives it the role "client"."""
-    served.call("POST", "/api/v1/namespaces", {"metadata": {"name": "assistants"}})
-    accounts = "/api/v1/namespaces/assistants/serviceaccounts"
-    served.call("POST", accounts, {"metadata": {"name": "service"}})
-    binding = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "account"}}
-    subject = {"kind": "ServiceAccount", "namespace": "assistants", "name": "service"}
-    served.create(binding | {"roleRef": {"kind": "Role", "name": "client"}, "subjects": [subject]})
-    kubeconfig = json.loads(Path(served.kubeconfig).read_text())
-    kubeconfig["users"][0]["user"]["token"] = served.call("POST", f"{accounts}/service/token", {})["status"]["token"]
-    file.write_text(json.dumps(kubeconfig))
-
-
 @pytest.fixture
 def example(served: Cluster, server: GitServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Json]:
-    """Applies the page's objects, and yields the names that its code defines."""
-    log_in_as_service(served, tmp_path / "kubeconfig")
-    for manifests in re.findall(r"<<'END'\n(.*?)\nEND\n", PAGE, re.DOTALL):
-        for o in yaml.safe_load_all(manifests.replace("github.com", server.host)):
-            served.create(o)
-    policy = "/apis/mounts.datalayer.io/v1alpha1/mountpolicies/private-repositories"
-    until(lambda: served.call("GET", policy).get("status", {}).get("namespaces"))
-    service = Cluster(str(tmp_path / "kubeconfig"), NAMESPACE)
-    probe = {"metadata": {"name": "other"}}
-    until(lambda: b"names end with -git" in service.http("POST", f"{SECRETS}?dryRun=All", probe).data)
+    """Applies the page's values, and yields the names that its code defines."""
+    [values] = re.findall(r"<<'END'\n(.*?)\nEND\n", PAGE.replace("github.com", server.host), re.DOTALL)
+    install(served, "coding-agent", yaml.safe_load(values)["services"]["coding-agent"], tmp_path / "kubeconfig")
 
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "kubeconfig"))
     for module in (config, config.kube_config):  # they have read the variable already
@@ -146,7 +125,7 @@ def example(served: Cluster, server: GitServer, tmp_path: Path, monkeypatch: pyt
     names: Json = {}
     exec(re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)[0], names)
     yield names
-    served.call("DELETE", policy)
+    served.call("DELETE", "/apis/mounts.datalayer.io/v1alpha1/mountpolicies/coding-agent")
 
 
 def granted_token(served: Cluster, agent: Agent, target: str) -> str:
@@ -158,8 +137,8 @@ def granted_token(served: Cluster, agent: Agent, target: str) -> str:
 def test_the_page_works_and_gives_no_one_another_token(
     example: Json, served: Cluster, server: GitServer, agent: Agent, repository: Repository
 ) -> None:
-    mounts, kubernetes = example["mounts"], example["kubernetes"]
-    example["store_token"](ADA, "expired")
+    mounts = example["mounts"]
+    mounts.set_secret("$(user)-git", {"token": "expired"}, user=ADA)
     example["start"](agent.pod, ADA, TOKEN, server.url, "main")
     entry = agent.granted()["app"]
     assert (entry["revision"], entry["branch"]) == (repository.first, "main")
@@ -173,37 +152,19 @@ def test_the_page_works_and_gives_no_one_another_token(
 
     # The controller expands the name in the mount and in the policy, and must find what Python has stored.
     for i, user in enumerate(["bob", "-b--o.-b.", "oidc:Bö_b", ".b.o-b", "x---42ob"]):
-        example["store_token"](user, f"token of {user}")
+        mounts.set_secret("$(user)-git", {"token": f"token of {user}"}, user=user)
         source = Git(f"app{i}", server.url, repository.first, branch="main", size="16Mi", secret_name="$(user)-git")
         mounts.mount(agent.pod, source, user=user)
         assert granted_token(served, agent, source.target) == f"token of {user}"
 
     adas = expand_name("$(user)-git", ADA)
     for mount, field in [
-        (Git("stolen", server.url, repository.first, secret_name=adas), "spec.allow[0] needs it in git.secretNames"),
+        (Git("stolen", server.url, repository.first, secret_name=adas), "spec.allow[2] needs it in git.secretNames"),
         (Git("sent", "https://example.org/a/b", repository.first, secret_name="bob-git"), "git.url"),
         (Secret("files", "bob-git"), "secret.name"),
     ]:
         with pytest.raises(PolicyDeniedError, match=re.escape(field)):
             mounts.mount(agent.pod, mount, user="bob")
-
-    token_of_account = {"name": "a-git", "annotations": {"kubernetes.io/service-account.name": "default"}}
-    refused: list[tuple[Any, ...]] = [
-        (kubernetes.read_namespaced_secret, adas, NAMESPACE),
-        (kubernetes.list_namespaced_secret, NAMESPACE),
-        (kubernetes.patch_namespaced_secret, adas, NAMESPACE, {}),
-        (kubernetes.delete_namespaced_secret, adas, NAMESPACE),
-        (kubernetes.replace_namespaced_secret, "ada-keys", NAMESPACE, {"metadata": {"name": "ada-keys"}}),
-        (
-            kubernetes.create_namespaced_secret,
-            NAMESPACE,
-            {"metadata": token_of_account, "type": "kubernetes.io/service-account-token"},
-        ),
-    ]
-    for call, *arguments in refused:
-        with pytest.raises(ApiException, match=r"is forbidden"):
-            call(*arguments)
-    assert not kubernetes.replace_namespaced_secret(adas, NAMESPACE, {"metadata": {"name": adas}}).data
 
 
 def test_a_token_goes_only_to_the_host_of_its_url(

@@ -151,6 +151,7 @@ func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	t.Run("a sandbox's account touches no agent", func(t *testing.T) { agentsAreNotTouched(t, j) })
 	agentSandbox(t, j)
 	t.Run("the pools pass Pod Security and the policy for GKE", func(t *testing.T) { poolsPassStrictAdmission(t, j) })
+	t.Run("a service writes only its users' Secrets, and reads none", func(t *testing.T) { servicesWriteOnlyTheirUsersSecrets(t, j) })
 	t.Run("a claim of agent-sandbox grants nothing", func(t *testing.T) { claimsGrantNothing(t, j) })
 	t.Run("a claim, a Pod or a label gives no access to another user's folder", func(t *testing.T) { forgedLabelsGrantNoFolder(t, j) })
 	t.Run("with no list of writers", func(t *testing.T) { withoutAList(t, j) })

@@ -18,11 +18,10 @@ import (
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-const codingAgentPool = "examples/coding-agent/pool.yaml"
-
 // sandboxTemplate is the part of a SandboxTemplate that agent-sandbox copies into each Sandbox of a pool.
 type sandboxTemplate struct {
-	Spec struct {
+	metav1.PartialObjectMetadata `json:",inline"`
+	Spec                         struct {
 		PodTemplate corev1.PodTemplateSpec `json:"podTemplate"`
 	} `json:"spec"`
 }
@@ -64,7 +63,10 @@ func poolsPassStrictAdmission(t *testing.T, j *judge) {
 		})
 	}
 
-	example := templateOfPool(t, codingAgentPool)
+	ofChart := func(values ...string) sandboxTemplate {
+		return customObject[sandboxTemplate](t, must(t, append([]string{exampleValues(t, "coding-agent")}, values...)...), "SandboxTemplate", "assistants")
+	}
+	example, forGKE := ofChart(), ofChart(valuesOnPages(t)["runtimes.md"]...).Spec.PodTemplate.Spec
 	built, err := client.PodTemplate(client.Runtime{Image: "sandbox", AllowMetadataAccess: true, Resources: example.Spec.PodTemplate.Spec.Containers[0].Resources})
 	ok(t, err)
 	var ofClient sandboxTemplate
@@ -75,13 +77,13 @@ func poolsPassStrictAdmission(t *testing.T, j *judge) {
 		t.Run(name, func(t *testing.T) {
 			wantError(t, admitPod("restricted", template), "")
 			verdict(t, admitSandbox(template), "runtimeClassName: gvisor")
-			// Decoding onto the template merges, as the page's command does.
-			ok(t, yaml.UnmarshalStrict(excerpt(t, "docs/guides/runtimes.md", `(?s)patch sandboxtemplate .*?'(.*?)'`), &template))
+			spec := &template.Spec.PodTemplate.Spec
+			spec.RuntimeClassName, spec.NodeSelector, spec.Tolerations = forGKE.RuntimeClassName, forGKE.NodeSelector, forGKE.Tolerations
 			verdict(t, admitSandbox(template), "")
 		})
 	}
 	t.Run("the root's passes only baseline, and has limits", func(t *testing.T) {
-		template := templateOfPool(t, "examples/root/pool.yaml")
+		template := ofChart("services.coding-agent.pools.assistants.root: true")
 		wantError(t, admitPod("baseline", template), "")
 		wantError(t, admitPod("restricted", template), "violates PodSecurity")
 		spec := template.Spec.PodTemplate.Spec
@@ -94,10 +96,10 @@ func poolsPassStrictAdmission(t *testing.T, j *judge) {
 }
 
 // enforceGKEPolicy applies agent-sandbox's admission policy for GKE to one namespace. The policy comes from the Go
-// module of the release that the example uses.
+// module of the release whose sandboxd is in our image.
 func (j *judge) enforceGKEPolicy(t *testing.T, namespace string) {
 	t.Helper()
-	version := excerpt(t, codingAgentPool, `sandboxd:(v\S+)`)
+	version := excerpt(t, "Dockerfile", `sandboxd@(v\S+)`)
 	download := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", "sigs.k8s.io/agent-sandbox@"+string(version))
 	download.Dir = t.TempDir() // outside our module, whose go.sum must not change
 	out, err := download.Output()

@@ -44,12 +44,3 @@ func TestTheProductionValuesAreMonitoredAndRequestTheMeasuredMemory(t *testing.T
 		})
 	}
 }
-
-func TestTheProductionValuesIncludeThoseOfTheQuickstart(t *testing.T) {
-	t.Parallel()
-	const bucket = "store.url: 's3://acme'"
-	production := exampleValues(t, "production")
-	if must(t, production, bucket).text != must(t, production, exampleValues(t, "coding-agent"), bucket).text {
-		t.Error("examples/coding-agent/values.yaml sets a value that examples/production/values.yaml lacks")
-	}
-}

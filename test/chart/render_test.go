@@ -17,6 +17,7 @@ import (
 	"helm.sh/helm/v4/pkg/chart/v2/loader"
 	releasev1 "helm.sh/helm/v4/pkg/release/v1"
 	appsv1 "k8s.io/api/apps/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/client-go/kubernetes/scheme"
@@ -67,6 +68,7 @@ type rendered struct {
 	hooks   []runtime.Object
 	rules   *prometheusRule
 	monitor *podMonitor
+	custom  map[string]string // the manifests of our and agent-sandbox's custom resources, by KIND/NAME
 	text    string
 }
 
@@ -98,7 +100,7 @@ func renderFor(t testing.TB, where cluster, values ...string) (rendered, error) 
 
 func decodeRelease(t testing.TB, release *releasev1.Release) rendered {
 	t.Helper()
-	r := rendered{notes: release.Info.Notes, text: release.Manifest}
+	r := rendered{notes: release.Info.Notes, text: release.Manifest, custom: map[string]string{}}
 	r.objects = r.decode(t, release.Manifest)
 	for _, hook := range release.Hooks {
 		r.hooks = append(r.hooks, r.decode(t, hook.Manifest)...)
@@ -178,6 +180,12 @@ func (r *rendered) decode(t testing.TB, manifest string) []runtime.Object {
 			if err := yaml.UnmarshalStrict([]byte(text), r.monitor); err != nil {
 				t.Errorf("%v in\n%s", err, text)
 			}
+			continue
+		}
+		if strings.Contains(text, "\napiVersion: mounts.datalayer.io/") || strings.Contains(text, "\napiVersion: extensions.agents.x-k8s.io/") {
+			var o metav1.PartialObjectMetadata
+			ok(t, yaml.Unmarshal([]byte(text), &o))
+			r.custom[o.Kind+"/"+o.Name] = text
 			continue
 		}
 		object, _, err := strict.Decode([]byte(text), nil, nil)

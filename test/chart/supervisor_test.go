@@ -144,10 +144,10 @@ func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
 			continue
 		}
 		chosen++
-		if len(p.Spec.Ingress) != 0 || len(p.Spec.PolicyTypes) != 2 || len(p.Spec.Egress) != 2 {
+		if len(p.Spec.Ingress) != 0 || len(p.Spec.PolicyTypes) != 2 || len(p.Spec.Egress) != 3 {
 			t.Fatalf("%+v", p.Spec)
 		}
-		if to := p.Spec.Egress[1]; len(to.Ports) != 1 || to.Ports[0].Port.IntValue() != 443 || len(to.To) != 2 {
+		if to := p.Spec.Egress[2]; len(to.Ports) != 1 || to.Ports[0].Port.IntValue() != 443 || len(to.To) != 2 {
 			t.Errorf("buckets are reached by %+v", to)
 		}
 		for address, want := range map[string]bool{
@@ -155,7 +155,7 @@ func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
 			"169.254.169.254": false, "10.1.2.3": false, "10.96.0.1": false, "fe80::1": false, "fd01::5": false, "fd00:ec2::254": false,
 			"100.100.100.200": false, "168.63.129.16": false, "192.0.0.192": false, "fd20:ce::254": false,
 		} {
-			if got := reaches(t, p.Spec.Egress[1].To, netip.MustParseAddr(address)); got != want {
+			if got := reaches(t, p.Spec.Egress[2].To, netip.MustParseAddr(address)); got != want {
 				t.Errorf("%s is reached: %v", address, got)
 			}
 			// What no Secret may name for being a metadata service is not reached by a name either.

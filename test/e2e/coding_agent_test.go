@@ -25,10 +25,9 @@ const switchToGVisor = `
 kubectl apply -f - <<<'{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: ` + gvisor + `}'
 kubectl -n datalayer-runtimes delete --cascade=foreground sandboxwarmpool assistants
 "$VENV/bin/python" -c 'import node_mounts; node_mounts.Client(policy="coding-agent", namespace="datalayer-runtimes").delete_user("ada")'
-sed -i 's/^    spec:/&\n      runtimeClassName: gvisor/' examples/coding-agent/pool.yaml
-kubectl apply -f examples/coding-agent/pool.yaml
+` + upgradeCommand + `services.coding-agent.pools.assistants.runtime=gvisor
 kubectl -n datalayer-runtimes wait --for=jsonpath='{.status.readyReplicas}'=3 --timeout=10m sandboxwarmpool/assistants
-kubectl -n datalayer-runtimes get pods -l app=assistant -o jsonpath='{.items[*].spec.runtimeClassName}'
+kubectl -n datalayer-runtimes get pods -l mounts.datalayer.io/pool=assistants -o jsonpath='{.items[*].spec.runtimeClassName}'
 `
 
 // TestCodingAgentGuideWorksWithABucket follows the page on two nodes without a storage class. TestDocumentedCommandsWork
@@ -45,11 +44,11 @@ func TestCodingAgentGuideWorksWithABucket(t *testing.T) {
 
 	bucket := startBucketStore(t)
 	r.env = append(r.env, "STORE_URL="+bucket.location())
-	r.wantFailure(t, "echo mistake >>examples/coding-agent/policy.yaml; "+quickstartCommand(t), "^error: step 6 failed")
-	r.do(t, "sed -i '$d' examples/coding-agent/policy.yaml")
+	r.wantFailure(t, "echo mistake >>examples/coding-agent/values.yaml; "+quickstartCommand(t), "^error: step 5 failed")
+	r.do(t, "sed -i '$d' examples/coding-agent/values.yaml")
 	bucket.wantNoCredentialIn(t, "the quickstart's output", r.quickstart(t))
 	r.nameImages(t, first, second)
-	r.do(t, agentSandboxCommands(t, "ada-keys"))
+	r.do(t, agentSandboxCommands(t, "set_secret"))
 	runExamples := func(t *testing.T) {
 		for i, program := range []string{"main.py", "turns.py"} {
 			shown := codeBlocks(t, agentSandboxPage, "text")[i]
@@ -80,7 +79,6 @@ git apply --numstat --apply ../fix.patch; "$VENV/bin/python" -m pytest -q`),
 		r.do(t, commands[0]+"\nkubectl apply -f - <<END\n"+codeBlocks(t, claimsPage, "yaml")[0]+"\nEND"+ready+commands[1]+ready)
 	})
 	t.Run("everything is removed", r.quickstartClean)
-	t.Run("going to production", func(t *testing.T) { r.goToProduction(t, bucket) })
 }
 
 func TestQuotedPythonIsFromTheExample(t *testing.T) {

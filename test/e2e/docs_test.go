@@ -197,6 +197,9 @@ func (r reader) acceptsYAML(t *testing.T) {
 		}
 		for i, block := range strings.Split(string(text), "\n```yaml\n")[1:] {
 			block, _, _ = strings.Cut(block, "\n```")
+			if strings.Contains("\n"+block, "\nservices:\n") { // the chart's tests render these values
+				continue
+			}
 			whole, err := manifest(block)
 			if err != nil {
 				return fmt.Errorf("%s, YAML %d: %w", file, i+1, err)

@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -25,23 +24,20 @@ func TestRootsRunHarborsTasks(t *testing.T) {
 	w := newRootWorld(t)
 	w.addNode(t)
 	pushHarborImages(t)
-	manifest, err := os.ReadFile("../../examples/root/pool.yaml")
-	must(t, err)
+	toLocal := strings.NewReplacer("docker.io/library", rootRegistry, "docker.io", rootRegistry)
+	w.admin.do(t, toLocal.Replace(commandsWith(t, rootPage, "helm upgrade")))
+	w.upgrade(t, "services.coding-agent.pools.any-image.replicas=0")
 	for _, runtime := range rootRuntimes() {
-		t.Run(runtime.name, func(t *testing.T) {
+		t.Run(runtime, func(t *testing.T) {
 			admin := w.admin
-			admin.dir = t.TempDir()
-			pool := strings.NewReplacer(runtime.edits...).Replace(string(manifest))
-			must(t, os.WriteFile(filepath.Join(admin.dir, "pool.yaml"), []byte(pool), 0o600))
-			toLocal := strings.NewReplacer("examples/root/", "", "docker.io", rootRegistry)
-			admin.do(t, toLocal.Replace(commandsWith(t, harborPage, "kubectl apply")))
+			admin.do(t, strings.Replace(toLocal.Replace(commandsWith(t, harborPage, "helm upgrade")), "root: true", "root: true\n        runtime: "+runtime, 1))
 			defer admin.do(t, "kubectl -n "+runtimes+" delete --cascade=foreground sandboxwarmpool/harbor sandboxtemplate/harbor")
 			w.warmUp(t, "harbor", 3)
 
 			// The page's reader forwards ports, which cannot reach gVisor. With this variable, the client connects
 			// as it does in a Pod.
 			user, connection := admin, ""
-			if runtime.name == gvisor {
+			if runtime == gvisor {
 				user, connection = w.service, "KUBERNETES_SERVICE_HOST="
 			}
 			t.Log(user.do(t, `cd "$REPOSITORY/test/e2e/testdata/sdk"

@@ -128,11 +128,8 @@ func (r reader) wantFailure(t *testing.T, script string, patterns ...string) {
 // nameImages gives the images that the node has pulled the names of the manifests, as the quickstart does on kind.
 func (r reader) nameImages(t *testing.T, nodes ...*node.Node) {
 	t.Helper()
-	const initImages = "{.spec.podTemplate.spec.initContainers[*].image}"
-	sandboxd, ours, _ := strings.Cut(r.do(t, "kubectl get sandboxtemplate assistant -n "+runtimes+" -o jsonpath='"+initImages+"'"), " ")
+	ours := r.do(t, "kubectl get sandboxtemplate assistants -n "+runtimes+" -o jsonpath='{.spec.podTemplate.spec.initContainers[0].image}'")
 	for _, n := range nodes {
-		host(t, n, "ctr", "-n", "k8s.io", "images", "pull", "--plain-http", sandboxd) // the pool may have no Pod there
-		tag(t, n, sandboxd, "docker.io/library/sandboxd:v1.0.12")
 		tag(t, n, ours, releasedImage)
 		tag(t, n, sandboxImage, "docker.io/library/busybox:1.37")
 		forgetPulls(t, n)

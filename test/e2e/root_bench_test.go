@@ -30,22 +30,22 @@ The compile is of a C library, and the tests are a Python project's. Millisecond
 `, "`", bucketLatency.Milliseconds())
 	r.table("Runtime", "Task", "with a root", "in the image's own container", "times as fast")
 	for _, runtime := range rootRuntimes() {
-		w.startRootPool(t, runtime.name, runtime, w.Node)
+		w.startRootPool(t, runtime, runtime, w.Node)
 		var times rootTimes
-		out := w.python(t, runtime.name, "root_times.py")
+		out := w.python(t, runtime, "root_times.py")
 		if err := json.Unmarshal([]byte(out), &times); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		w.unmake(t, "SandboxWarmPool", runtime.name)
+		w.unmake(t, "SandboxWarmPool", runtime)
 		row := func(task string, ours, own []time.Duration, target string) {
-			r.row(runtime.name, task, spread(ours), spread(own), fmt.Sprintf("%.2f%s", float64(median(own))/float64(median(ours)), target))
+			r.row(runtime, task, spread(ours), spread(own), fmt.Sprintf("%.2f%s", float64(median(own))/float64(median(ours)), target))
 		}
 		row("first command, the node's first use", times.First, times.Cold, "")
 		row("**first command, further uses**", times.Further, times.Cold, " (target: 4)")
 		row("first command, a workspace's resume", times.Resumed, times.Cold, "")
 		row("a compile", times.CompileRoot, times.CompileOwn, "")
 		row("a test run", times.TestsRoot, times.TestsOwn, "")
-		r.compare("From create_sandbox to the first command, "+runtime.name,
+		r.compare("From create_sandbox to the first command, "+runtime,
 			results.Median("cold sandbox", times.Cold), results.Median("root, first use", times.First), results.Median("root, further uses", times.Further))
 	}
 	r.submit(t, "root", "Any image from one warm pool, on a real node")

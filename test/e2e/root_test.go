@@ -18,43 +18,24 @@ import (
 
 const (
 	rootPage = "docs/guides/root.md"
-	// releasedRootImage is the name that examples/root has for it.
+	// releasedRootImage is the name that the pages have for it.
 	releasedRootImage = "ghcr.io/datalayer/node-mounts-root:0.1.0"
 
 	// rootRegistry replaces docker.io/library, which test nodes cannot reach.
 	rootRegistry = publicRegistryHost + "/library"
 )
 
-// rootRuntime is one of the ways in which the page runs the pool.
-type rootRuntime struct {
-	name string
-	// edits change the example's manifest, as pairs of the old and the new text.
-	edits []string
-}
+func rootRuntimes() []string { return []string{"runc", gvisor} }
 
-func rootRuntimes() []rootRuntime {
-	return []rootRuntime{
-		{name: "runc"},
-		{gvisor, []string{"hostUsers: false", "runtimeClassName: " + gvisor, "HostToContainer, readOnly: true", "HostToContainer"}},
-	}
-}
-
-// rootWorld is the cluster at the end of the coding agent's page, with a registry, and the policy of the root's page.
+// rootWorld is the cluster at the end of the coding agent's page, with a registry and the root image.
 type rootWorld struct{ sdkWorld }
 
 func newRootWorld(t *testing.T) rootWorld {
 	w := rootWorld{newSDKWorld(t)}
 	startRegistries(t)
 	importRootImage(t, w.Node)
-	w.allowRoots(t, ".")
-	return w
-}
-
-// allowRoots changes the policy as the root's page of a checkout does.
-func (w *sdkWorld) allowRoots(t *testing.T, checkout string) {
-	t.Helper()
 	w.service.env = append(w.service.env, "REGISTRY="+rootRegistry)
-	w.admin.do(t, strings.ReplaceAll(commandsWith(t, checkout+"/"+rootPage, "patch mountpolicy"), "docker.io/library", rootRegistry))
+	return w
 }
 
 func importRootImage(t *testing.T, n *node.Node) {
@@ -67,22 +48,20 @@ func importRootImage(t *testing.T, n *node.Node) {
 // addNode joins a second node, which has the same images and registry.
 func (w rootWorld) addNode(t *testing.T) *world {
 	t.Helper()
-	second := w.sdkWorld.addNode(t)
+	second := w.join(t)
 	importRootImage(t, second.Node)
 	forwardRegistry(t, second.Node, publicRegistryHost)
 	return second
 }
 
-// startRootPool starts the example's pool on one node, until the end of the test. Test nodes have no cluster DNS, so
+// startRootPool starts a pool for roots on one node, until the end of the test. Test nodes have no cluster DNS, so
 // the template names a host itself.
-func (w rootWorld) startRootPool(t *testing.T, name string, runtime rootRuntime, on *node.Node) {
+func (w rootWorld) startRootPool(t *testing.T, name, runtime string, on *node.Node) {
 	t.Helper()
 	const replicas = 2
-	manifest, err := os.ReadFile("../../examples/root/pool.yaml")
-	must(t, err)
-	additions := fmt.Sprintf("      %s\n      hostAliases: [{ip: 192.0.2.7, hostnames: [db.test]}]\n", selectNode(on))
-	edits := append([]string{"name: any-image", "name: " + name, "replicas: 3", fmt.Sprint("replicas: ", replicas), "    spec:\n", "    spec:\n" + additions}, runtime.edits...)
-	guideUser{w: w.world}.kubectl(t, strings.NewReplacer(edits...).Replace(string(manifest)), "apply", "-f", "-")
+	values := fmt.Sprintf("root: true, runtime: %s, replicas: %d, podTemplate: {spec: {%s, hostAliases: [{ip: 192.0.2.7, hostnames: [db.test]}]}}",
+		runtime, replicas, selectNode(on))
+	guideUser{w: w.world}.kubectl(t, renderPool(t, name, values), "apply", "-f", "-")
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(w.ContainerLogs("sandbox"), lastLines(w.ContainerLogs("driver")))
@@ -151,13 +130,13 @@ func pushAssets(t *testing.T) {
 }
 
 // testTinyRoots runs files of testdata/sdk in each of these pools, with an image of busybox.
-func (w rootWorld) testTinyRoots(t *testing.T, pools []rootRuntime, files string) {
+func (w rootWorld) testTinyRoots(t *testing.T, pools []string, files string) {
 	pushTinyImage(t)
 	for _, runtime := range pools {
-		t.Run(runtime.name, func(t *testing.T) {
-			w.startRootPool(t, runtime.name, runtime, w.Node)
-			defer w.unmake(t, "SandboxWarmPool", runtime.name)
-			w.pytest(t, runtime.name, files)
+		t.Run(runtime, func(t *testing.T) {
+			w.startRootPool(t, runtime, runtime, w.Node)
+			defer w.unmake(t, "SandboxWarmPool", runtime)
+			w.pytest(t, runtime, files)
 		})
 	}
 }
@@ -179,12 +158,12 @@ func TestRootsKeepInstalledSoftware(t *testing.T) {
 	second := w.addNode(t)
 	pushAssets(t)
 	for _, runtime := range rootRuntimes() {
-		t.Run(runtime.name, func(t *testing.T) {
-			for name, on := range map[string]*node.Node{runtime.name: w.Node, runtime.name + "-elsewhere": second.Node} {
+		t.Run(runtime, func(t *testing.T) {
+			for name, on := range map[string]*node.Node{runtime: w.Node, runtime + "-elsewhere": second.Node} {
 				w.startRootPool(t, name, runtime, on)
 				defer w.unmake(t, "SandboxWarmPool", name)
 			}
-			w.pytest(t, runtime.name, "test_root_software.py")
+			w.pytest(t, runtime, "test_root_software.py")
 		})
 	}
 }

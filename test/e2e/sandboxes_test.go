@@ -58,7 +58,7 @@ func (w *world) agentSandbox(t *testing.T) {
 	}
 }
 
-// guardClaims is the setting of examples/coding-agent/values.yaml for namespaces where users may create Pods.
+// guardClaims is what the chart sets for its services, for namespaces where users may create Pods.
 const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:serviceaccount:agent-sandbox-system:agent-sandbox-controller}`
 
 const (
@@ -91,7 +91,7 @@ func (u guideUser) block(t *testing.T, text string) string {
 	if u.class != "" {
 		pool = strings.Replace(pool, "    spec:\n", "    spec:\n      runtimeClassName: "+u.class+"\n", 1)
 	}
-	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, claimsPage, "yaml"), codeBlocks(t, claimsPage, "sh"), codeBlocks(t, agentSandboxPage, "sh")) {
+	for _, block := range slices.Concat([]string{pool}, codeBlocks(t, claimsPage, "yaml"), codeBlocks(t, claimsPage, "sh")) {
 		if strings.Contains(block, text) {
 			return regexp.MustCompile(`\bada\b`).ReplaceAllString(strings.ReplaceAll(block, "name: application", "name: "+u.name+"-application"), u.name)
 		}
@@ -110,10 +110,9 @@ func (u guideUser) claim(t *testing.T, key, manifests string) *corev1.Pod {
 	t.Helper()
 	u.kubectl(t, u.block(t, "SandboxWarmPool"), "apply", "-f", "-")
 	u.kubectl(t, "", "wait", "--for=jsonpath={.status.readyReplicas}=2", "--timeout=120s", "sandboxwarmpool/"+u.name+"-applications")
-	r := reader{dir: t.TempDir(), kubeconfig: u.w.Kubeconfig()}
-	if out, err := r.run(t, "API_KEY="+key+"\n"+u.block(t, "API_KEY="), ""); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	u.kubectl(t, "", "create", "secret", "generic", u.name+"-keys", "--from-literal=API_KEY="+key)
+	u.kubectl(t, "", "label", "secret", u.name+"-keys", "mounts.datalayer.io/mountable=true")
+	u.kubectl(t, "", "annotate", "secret", u.name+"-keys", "mounts.datalayer.io/user="+u.name, "mounts.datalayer.io/policy=coding-agent")
 	u.kubectl(t, manifests, "apply", "-f", "-")
 	u.kubectl(t, "", "wait", "--for=condition=Ready", "--timeout=60s", "mountbindings/"+u.name)
 	u.awaitOutput(t, u.podName(t), time.Minute, "echo "+u.name+" >/home/agent/name", "")

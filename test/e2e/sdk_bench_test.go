@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// plainPool is what a user has without Node Mounts: sandboxd's own image, with no init container. It takes a node selector.
+// plainPool is what a user has without Node Mounts: sandboxd alone, with no init container. It takes a node selector.
 const plainPool = `
 apiVersion: extensions.agents.x-k8s.io/v1beta1
 kind: SandboxTemplate
@@ -29,7 +29,8 @@ spec:
       %s
       containers:
         - name: sandbox
-          image: sandboxd:v1.0.12
+          image: ` + agentImage + `
+          command: [sandboxd]
           args: [--root-dir=/workspace]
           readinessProbe: {httpGet: {path: /v1/health, port: 8080}, periodSeconds: 1}
           volumeMounts: [{name: workspace, mountPath: /workspace}]
@@ -73,8 +74,6 @@ func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	var auditLog string
 	w := newSDKWorldWith(t, func(o *node.Options) { auditLog = auditRequests(t, o) })
 	w.prepareBenchmark(t)
-	guideUser{w: w.world}.kubectl(t, "", "patch", "mountpolicy", "coding-agent", "--type=json",
-		"-p", `[{"op": "replace", "path": "/spec/allow/0/copyOnWrite/maxSize", "value": "4Gi"}]`)
 	var costs, tenfold, inGVisor sdkCosts
 	w.measure(t, "assistants", "call_costs.py --with-plain", &costs)
 	spans := slices.Concat(apiSpans(t, auditLog), phaseSpans(t, w.Node), bucketSpans(w.bucket), costs.commandSpans())
@@ -153,7 +152,7 @@ type wakeTimes struct {
 func TestWakesAreMeasured(t *testing.T) {
 	r := newReport("Waking and forking a sandbox", "make bench BENCH=Wake")
 	w := newSDKWorld(t)
-	second := w.addNode(t)
+	second := w.join(t)
 	w.startPool(t, "assistants-elsewhere", selectNode(second.Node))
 	var times wakeTimes
 	w.prepareBenchmark(t)

@@ -5,23 +5,16 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
 const sdkPage = "docs/guides/sandbox-sdk.md"
 
-func importSandboxd(t *testing.T, n *node.Node) {
-	t.Helper()
-	importImage(t, n, assets.Path(t, "sandboxd", "image.tar"))
-}
-
-// sdkWorld has the policy and the service account of examples/coding-agent, and its store in a bucket with a cloud's
+// sdkWorld has the chart's service coding-agent without pools, and its store in a bucket with a cloud's
 // latency. Test nodes enforce no NetworkPolicy.
 type sdkWorld struct {
 	*world
@@ -43,38 +36,29 @@ func newSDKWorldWith(t *testing.T, configure func(*node.Options)) sdkWorld {
 	w.bucket = startBucketStore(t)
 	w.store = w.bucket
 	w.bucket.setSecret(t, w.world, w.bucket.server.Secret())
-	w.install(t, append(w.bucket.values(), "profile=sandboxes", guardClaims)...)
-	importSandboxd(t, w.Node)
-	tag(t, w.Node, agentImage, releasedImage)
+	w.agentSandbox(t)
+	w.mustKubectl(t, "create", "namespace", "coding-agent")
+	w.install(t, append(w.bucket.values(), "services.coding-agent.images={"+rootRegistry+"/*}", "services.coding-agent.maxSize=4Gi")...)
 	w.offerGVisor(t)
-	w.createService(t, ".")
+	w.createAdmin(t)
+	w.logInAsService(t)
 	return w
 }
 
-// createService follows the examples and the pages of a checkout, whose path is relative to the repository.
-func (w *sdkWorld) createService(t *testing.T, checkout string) {
+func (w *sdkWorld) createAdmin(t *testing.T) {
 	t.Helper()
-	w.agentSandbox(t)
 	w.userKey = rand.Text()
 	w.admin = reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig(), timeout: 30 * time.Minute, env: []string{
 		"USER_KEY=" + w.userKey, "PYTHONDONTWRITEBYTECODE=1", "ADMIN_KUBECONFIG=" + w.Kubeconfig(),
 	}}
-	w.admin.do(t, `kubectl create namespace coding-agent
-cd "$REPOSITORY/`+checkout+`/examples/coding-agent"
-kubectl apply -f policy.yaml -f account.yaml`)
-	w.admin.do(t, commandsWith(t, checkout+"/docs/reference/sandboxes.md", "openssl genrsa"))
-	tokenKey := w.admin.do(t, commandsWith(t, checkout+"/"+sdkPage, "export NODE_MOUNTS_TOKEN_KEY")+"\nprintenv NODE_MOUNTS_TOKEN_KEY")
-	w.admin.env = append(w.admin.env, "NODE_MOUNTS_TOKEN_KEY="+tokenKey)
-	w.service = w.admin.saveKubeconfig(t, "coding-agent", "coding-agent")
 }
 
-// addNode joins a second node, which has the same images.
-func (w sdkWorld) addNode(t *testing.T) *world {
+// logInAsService gets the token key as the page does.
+func (w *sdkWorld) logInAsService(t *testing.T) {
 	t.Helper()
-	second := w.join(t)
-	tag(t, second.Node, agentImage, releasedImage)
-	importSandboxd(t, second.Node)
-	return second
+	tokenKey := w.admin.do(t, commandsWith(t, sdkPage, "export NODE_MOUNTS_TOKEN_KEY")+"\nprintenv NODE_MOUNTS_TOKEN_KEY")
+	w.admin.env = append(w.admin.env, "NODE_MOUNTS_TOKEN_KEY="+tokenKey)
+	w.service = w.admin.saveKubeconfig(t, "coding-agent", "coding-agent")
 }
 
 // selectNode returns the line of a Pod's spec that places the Pod on a node.
@@ -82,25 +66,33 @@ func selectNode(n *node.Node) string {
 	return "nodeSelector: {kubernetes.io/hostname: " + n.Name() + "}"
 }
 
-// startPool starts the example's pool under another name, with busybox in place of Python. setting is a further line
-// of the Pods' spec, or empty.
+// startPool starts a pool of busybox. setting is a further line of the Pods' spec, or empty.
 func (w sdkWorld) startPool(t *testing.T, name, setting string) {
 	t.Helper()
 	w.startPoolOf(t, sandboxImage, name, setting)
 }
 
-// startPoolOf starts the example's pool with another image and name. setting is an extra line of the Pods' spec, or "".
+// startPoolOf is startPool with another image.
 func (w sdkWorld) startPoolOf(t *testing.T, image, name, setting string) {
 	t.Helper()
-	manifest, err := os.ReadFile("../../examples/coding-agent/pool.yaml")
-	must(t, err)
-	pool := strings.NewReplacer("python:3.11", image, "name: assistants", "name: "+name, "name: assistant", "name: "+name).Replace(string(manifest))
+	pool := renderPool(t, name, fmt.Sprintf("image: %q, podTemplate: {spec: {%s}}", image, setting))
 	if strings.HasPrefix(setting, "affinity:") { // the spreading would outweigh a preference, unless all nodes count as one
 		pool = strings.Replace(pool, "topologyKey: kubernetes.io/hostname", "topologyKey: kubernetes.io/os", 1)
 	}
-	pool = strings.Replace(pool, "    spec:\n", "    spec:\n      "+setting+"\n", 1)
 	guideUser{w: w.world}.kubectl(t, pool, "apply", "-f", "-")
 	w.warmUp(t, name, 3)
+}
+
+// renderPool returns the chart's manifests of a pool with these values, which reserves no disk space. Applying them is
+// quicker than an upgrade.
+func renderPool(t *testing.T, name, values string) string {
+	t.Helper()
+	cmd := helmCommand(t, append(testNodeValues(), "template", helmRelease, chartDir, "--kube-version=1.30.0", "--show-only=templates/service-pools.yaml", "-f", "-")...)
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("services: {coding-agent: {pools: {%s: {reserve: 0, %s}}}}", name, values))
+	cmd.Stderr = t.Output()
+	manifests, err := cmd.Output()
+	must(t, err)
+	return string(manifests)
 }
 
 // python runs a program of testdata/sdk as the service.
@@ -159,7 +151,7 @@ func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
 //soak:only sandboxes
 func TestOneCallContinuesTheSandboxOfALostNode(t *testing.T) {
 	w := newSDKWorld(t)
-	second := w.addNode(t)
+	second := w.join(t)
 	power := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 		if err := second.PowerOff(); err != nil {
 			t.Error(err)
@@ -175,7 +167,7 @@ func TestOneCallContinuesTheSandboxOfALostNode(t *testing.T) {
 //soak:only sandboxes
 func TestSandboxesReturnToTheNodeWithTheirFiles(t *testing.T) {
 	w := newSDKWorld(t)
-	second := w.addNode(t)
+	second := w.join(t)
 	w.service.env = append(w.service.env,
 		fmt.Sprintf("NODE_DISKS={%q: %q, %q: %q}", w.Name(), w.Path("var/lib"), second.Name(), second.Path("var/lib")))
 	w.pytestInNewPool(t, "assistants", "", "test_placement.py")

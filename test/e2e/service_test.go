@@ -19,7 +19,7 @@ const allowSIGKILL = `kubectl -n coding-agent patch deployment conversations -p 
 func TestTheExampleServiceKeepsEveryTurn(t *testing.T) {
 	assets.Path(t, "chromium")
 	w := newSDKWorld(t)
-	second := w.addNode(t)
+	second := w.join(t)
 	startRegistries(t)
 	forwardRegistry(t, second.Node, publicRegistryHost)
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/datalayer/node-mounts/test/soak"
@@ -31,8 +32,15 @@ func (c *upgradeWorld) startService(t *testing.T) *upgradeService {
 	checkout, err := filepath.Rel(repository, c.previous)
 	must(t, err)
 	s := &upgradeService{sdkWorld: sdkWorld{world: c.first.world}}
-	s.createService(t, checkout)
-	s.allowRoots(t, checkout)
+	s.agentSandbox(t)
+	s.createAdmin(t)
+	s.admin.do(t, `kubectl create namespace coding-agent
+cd "`+c.previous+`/examples/coding-agent"
+kubectl apply -f policy.yaml -f account.yaml`)
+	s.admin.do(t, commandsWith(t, checkout+"/docs/reference/sandboxes.md", "openssl genrsa"))
+	s.admin.do(t, strings.ReplaceAll(commandsWith(t, checkout+"/"+rootPage, "patch mountpolicy"), "docker.io/library", rootRegistry))
+	s.logInAsService(t)
+	s.service.env = append(s.service.env, "REGISTRY="+rootRegistry)
 	s.admin.do(t, fmt.Sprintf(`kubectl patch mountpolicy coding-agent --type=json -p '[{"op": "add", "path": "/spec/allow/-",
   "value": {"git": {"url": %q}, "copyOnWrite": {"maxSize": "1Gi"}}}]'`, c.first.app().Source))
 	forwardRegistry(t, c.second.Node, publicRegistryHost)

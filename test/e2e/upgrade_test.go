@@ -91,7 +91,7 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 	for _, n := range []*node.Node{c.first.Node, c.second.Node} {
 		importImage(t, n, previous+"/bin/image-"+runtime.GOARCH+".tar")
 		importImage(t, n, previous+"/bin/root-image-"+runtime.GOARCH+".tar")
-		importSandboxd(t, n)
+		tag(t, n, agentImage, "docker.io/library/sandboxd:v1.0.12") // the previous pools copy it from there
 	}
 	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
 	c.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)

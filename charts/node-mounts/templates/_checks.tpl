@@ -14,6 +14,7 @@ sentence that ends with the fix.
 {{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
 {{- include "node-mounts.checkHolders" . -}}
+{{- include "node-mounts.checkServices" . -}}
 {{- include "node-mounts.checkPaths" . -}}
 {{- include "node-mounts.checkMemory" . -}}
 {{- include "node-mounts.checkBuckets" . -}}

@@ -18,11 +18,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{- /*
 Binds rules to a service account of the release: with a Role in each served namespace, or a ClusterRole if
-all are served. Takes `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations" and
-"clusterWide". "subjects" may replace "account".
+all are served. Takes `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations", and
+"clusterWide" or one "namespace". "subjects" may replace "account".
 */ -}}
 {{- define "node-mounts.servedRole" -}}
-{{- range $namespace := and (not .clusterWide) (include "node-mounts.namespaces" .root | fromJsonArray) | default (list "") }}
+{{- $namespaces := compact (list .namespace) | default (include "node-mounts.namespaces" .root | fromJsonArray) -}}
+{{- range $namespace := and (not .clusterWide) $namespaces | default (list "") }}
 {{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}
 {{- $metadata := dict "name" $.name "labels" (include "node-mounts.labels" $.root | fromYaml) }}
 {{- with $namespace }}{{ $_ := set $metadata "namespace" . }}{{ end }}
@@ -165,7 +166,8 @@ app.kubernetes.io/component: relay
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/part-of: node-mounts
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+{{- /* Flux appends +DIGEST to the version, and a label may not contain a plus sign. */}}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- /* The CLI finds the agents by this label on the admission policies. */}}
 mounts.datalayer.io/release-namespace: {{ .Release.Namespace | quote }}
 {{- end -}}
@@ -251,13 +253,18 @@ true
 
 {{- /* Converts a Kubernetes quantity to bytes. */ -}}
 {{- define "node-mounts.bytes" -}}
+{{- printf "%.0f" (float64 (include "node-mounts.number" .)) -}}
+{{- end -}}
+
+{{- /* Converts a Kubernetes quantity to a number, which may have a fraction. */ -}}
+{{- define "node-mounts.number" -}}
 {{- $units := dict "" 1.0 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0 "Ti" 1099511627776.0 -}}
 {{- $text := . -}}
 {{- if not (kindIs "string" .) -}}
 {{- $text = printf "%f" (float64 .) -}}
 {{- end -}}
 {{- $number := regexFind "^[0-9.]+" $text -}}
-{{- printf "%.0f" (mulf (float64 $number) (get $units (trimPrefix $number $text))) -}}
+{{- printf "%f" (mulf (float64 $number) (get $units (trimPrefix $number $text))) -}}
 {{- end -}}
 
 {{- /*
@@ -478,10 +485,25 @@ services, and the nodes and the API server if the values specify them.
     cidr: 0.0.0.0/0
     except:
       {{- toYaml $ipv4 | nindent 6 }}
+{{- if .Values.networkPolicy.ipv6 }}
 - ipBlock:
     cidr: ::/0
     except:
       {{- toYaml $ipv6 | nindent 6 }}
+{{- end }}
+{{- end -}}
+
+{{- /*
+The egress rules for DNS. The first allows any address, because a node-local cache has no Pod to select. With EKS's VPC
+CNI, the `except` of externalPeers overrides that rule, and only a narrower block overrides the `except`.
+*/ -}}
+{{- define "node-mounts.dnsEgress" -}}
+{{- $ports := list (dict "protocol" "UDP" "port" 53) (dict "protocol" "TCP" "port" 53) -}}
+{{- $rules := list (dict "ports" $ports) -}}
+{{- range .Values.networkPolicy.dnsCacheCidrs -}}
+{{- $rules = append $rules (dict "ports" $ports "to" (list (dict "ipBlock" (dict "cidr" .)))) -}}
+{{- end -}}
+{{- toYaml $rules -}}
 {{- end -}}
 
 {{- /* NetworkPolicy peers that may reach the health and metrics ports. */ -}}

@@ -167,6 +167,14 @@ It has no startup or readiness probe, because revocations must not depend on the
     - --ca-file=/etc/node-mounts/store-ca/ca.crt
     {{- end }}
   {{- $env := (include "node-mounts.goMemoryLimit" $store.resources | fromYaml).env | default list }}
+  {{- /* Without this variable, Google's library probes for the metadata server once, and remembers a failure for ever. */}}
+  {{- $needsMetadataHost := and (hasPrefix "gs:" $store.url) (not $store.secretName) }}
+  {{- range $store.extraEnv }}
+  {{- $needsMetadataHost = and $needsMetadataHost (ne .name "GCE_METADATA_HOST") }}
+  {{- end }}
+  {{- if $needsMetadataHost }}
+  {{- $env = append $env (dict "name" "GCE_METADATA_HOST" "value" "169.254.169.254") }}
+  {{- end }}
   {{- with concat $env ($store.extraEnv | default list) }}
   env:
     {{- toYaml . | nindent 4 }}

@@ -49,7 +49,17 @@ the profile decides the switches that are still null.
 {{- $_ := set $v.agent "evictionThreshold" (include "node-mounts.defaultEvictionThreshold" . | int) -}}
 {{- end -}}
 
-{{- $sandboxes := eq $v.profile "sandboxes" -}}
+{{- if kindIs "invalid" $v.networkPolicy.ipv6 -}}
+{{- $_ := set $v.networkPolicy "ipv6" (not (lookup "apps/v1" "DaemonSet" "kube-system" "azure-npm")) -}}
+{{- end -}}
+
+{{- $hasServices := include "node-mounts.services" . | fromJsonArray | empty | not -}}
+{{- /* Only agent-sandbox may link a Pod to a SandboxClaim, and so to its mounts. */ -}}
+{{- if and $hasServices (not (hasKey $v.controller.labels "agents.x-k8s.io/claim-uid")) -}}
+{{- $_ := set $v.controller.labels "agents.x-k8s.io/claim-uid" (list "system:serviceaccount:agent-sandbox-system:agent-sandbox-controller") -}}
+{{- end -}}
+
+{{- $sandboxes := or (eq $v.profile "sandboxes") $hasServices -}}
 {{- $jupyterhub := eq $v.profile "jupyterhub" -}}
 {{- if not (kindIs "bool" $v.credentials) -}}
 {{- $_ := set $v "credentials" (or $sandboxes $jupyterhub) -}}

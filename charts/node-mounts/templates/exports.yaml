@@ -89,8 +89,10 @@ spec:
         # or from its own address or a node's, which the chart cannot know. Some network plugins also match Pods with these.
         - ipBlock:
             cidr: 0.0.0.0/0
+        {{- if .Values.networkPolicy.ipv6 }}
         - ipBlock:
             cidr: "::/0"
+        {{- end }}
         {{- end }}
 {{- if and (not .Values.networkPolicy.exportsFrom) (.Capabilities.APIVersions.Has "cilium.io/v2/CiliumNetworkPolicy") }}
 ---

@@ -31,12 +31,7 @@ spec:
           port: 9405
         {{- end }}
   egress:
-    # DNS to any address: a node-local cache has no Pod to select.
-    - ports:
-        - protocol: UDP
-          port: 53
-        - protocol: TCP
-          port: 53
+    {{- include "node-mounts.dnsEgress" . | nindent 4 }}
     {{- if .Values.kinds.git.enabled }}
     # git to any address: the agent checks each address itself.
     - ports:

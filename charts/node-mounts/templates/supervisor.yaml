@@ -101,12 +101,7 @@ spec:
   # The agent connects through the unix socket.
   ingress: []
   egress:
-    # DNS to any address: a node-local cache has no Pod to select.
-    - ports:
-        - protocol: UDP
-          port: 53
-        - protocol: TCP
-          port: 53
+    {{- include "node-mounts.dnsEgress" . | nindent 4 }}
     {{- if include "node-mounts.hasBridges" . }}
     # The relay.
     - ports:

@@ -23,6 +23,8 @@ spec:
         {{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: controller
+        # Its emptyDirs hold only temporary files, but would keep cluster-autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
         {{- if .Values.store.url }}
         {{- include "node-mounts.withoutCloudIdentity" (list "controller") | nindent 8 }}
         {{- end }}

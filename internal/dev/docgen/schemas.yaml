@@ -7,7 +7,7 @@ optionalName: {<<: *name, pattern: '^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([
 # Absolute, and without . or .. segments.
 path: {type: string, pattern: '^(/(\.?[A-Za-z0-9_~-][A-Za-z0-9._~-]*|\.\.[A-Za-z0-9._~-]+))+/?$', maxLength: 4096}
 # The integer is for `--set NAME=0`.
-size: {type: [string, integer], pattern: '^[0-9]+(\.[0-9]+)?(k|M|G|T|Ki|Mi|Gi|Ti)?$', minimum: 0}
+size: &size {type: [string, integer], pattern: '^[0-9]+(\.[0-9]+)?(k|M|G|T|Ki|Mi|Gi|Ti)?$', minimum: 0}
 duration: {type: string, pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'}
 logLevel: {enum: [debug, info, warn, error]}
 url: {type: string, pattern: '^https?://\S+$'}
@@ -47,7 +47,7 @@ envVar:
   additionalProperties: false
   required: [name]
   properties: {name: {type: string, pattern: '^[A-Za-z_][A-Za-z0-9_]*$'}, value: {type: string}, valueFrom: {type: object}}
-resources:
+resources: &resources
   additionalProperties: false
   properties:
     requests:
@@ -73,3 +73,39 @@ peer:
   additionalProperties: false
   minProperties: 1
   properties: {namespaceSelector: {type: object}, podSelector: {type: object}, ipBlock: {type: object}}
+
+# docs/reference/services.md describes these. The limit on names leaves room for the suffix of the Job's.
+services:
+  propertyNames: {<<: *label, maxLength: 50, not: {const: default}}
+  additionalProperties:
+    type: [object, "null"]
+    additionalProperties: false
+    properties:
+      namespace: *label
+      sandboxNamespace: *label
+      repositories: &patterns {type: array, uniqueItems: true, items: {type: string, pattern: '^\S+$'}}
+      images: *patterns
+      secrets: *patterns
+      maxSize: *size
+      allow: {type: array, items: {type: object}}
+      limits:
+        type: object
+        additionalProperties: false
+        properties: {objects: {type: integer}, holders: {type: integer}, nodeDisk: *size, stored: *size}
+      serviceAccountAnnotations: {type: object, additionalProperties: {type: string}}
+      tokenKeySecret: {<<: *name, maxLength: 190}
+      pools:
+        type: object
+        propertyNames: *label
+        additionalProperties:
+          type: [object, "null"]
+          additionalProperties: false
+          properties:
+            image: {type: string, pattern: '^\S+$'}
+            replicas: {type: integer, minimum: 0}
+            root: {type: boolean}
+            runtime: {enum: [runc, gvisor]}
+            reserve: *size
+            resources: {<<: *resources, type: object}
+            networkPolicy: {type: object, additionalProperties: false, properties: {ingress: {type: array}, egress: {type: array}}}
+            podTemplate: {type: object, additionalProperties: false, properties: {metadata: {type: object}, spec: {type: object}}}

@@ -108,7 +108,7 @@ def response_error(status: int | None, body: str | bytes | None) -> ApiError:
     if reason == "Forbidden" and "exceeded quota" in message:
         error.remedy = "Delete other such objects, or raise the namespace's ResourceQuota."
     elif reason == "Forbidden" and f'{SANDBOXES.group}" in the namespace' in message:
-        error.remedy = "Check the namespace, and give the account that right, as in examples/coding-agent/account.yaml."
+        error.remedy = "Check the namespace, and use an account that the chart's value services has created."
     elif reason == "Forbidden" and '"services/proxy"' in message:
         error.remedy = "Ask an administrator to add one of your groups to the Helm value controller.exportGroups."
     error.causes = details.get("causes", ())

@@ -215,6 +215,8 @@ class Secret(Mount):
     _: KW_ONLY
     default_mode: int | None = None
     """The files' permission bits, such as 0o440. With the default, ssh accepts a private key."""
+    optional: bool | None = None
+    """Mounts an empty directory while the Secret does not exist. A Secret of another owner is still refused."""
 
 
 @dataclass(frozen=True)
@@ -435,7 +437,7 @@ def Root(
 ) -> Mount:
     """Returns a mount that becomes the whole root filesystem of a sandbox.
 
-    The sandbox must come from a pool like `examples/root/pool.yaml`. The root starts from an `image`, or from a
+    The sandbox must come from a pool with `root: true` in the chart. The root starts from an `image`, or from a
     `snapshot` of another root.
 
     With a `name` or `temporary=True`, the root is a workspace, and `options` are passed to `Workspace`. To resume a

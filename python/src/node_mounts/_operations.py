@@ -57,6 +57,7 @@ from ._scope import (
     list_related_bindings,
     reference,
 )
+from ._secrets import Secrets
 from ._snapshots import Snapshots
 from ._takeover import take_over
 from ._types import Checkpoint, Copy, Destination, Json, Loss, MountStatus, Progress, Snapshot, Status
@@ -84,6 +85,7 @@ class Operations:
     ) -> None:
         self.api = Api(transport, deadline_after(timeout))
         self.retained = Retained(self.api, policy, namespace)
+        self.secrets = Secrets(self.api, policy, namespace)
         self.users = Users(self.api, policy, namespace)
         self.workspaces = Workspaces(self.api, policy, namespace, progress)
         self.export = partial(Export, self.api, policy, namespace)

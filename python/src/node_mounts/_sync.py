@@ -337,11 +337,36 @@ class Client:
         """
         return run_blocking(self._call(timeout).workspaces.delete(workspace, user, retain=retain, force=force))
 
+    def set_secret(
+        self,
+        name: str,
+        data: Mapping[str, str | bytes],
+        *,
+        user: str,
+        namespace: str | None = None,
+        timeout: float = 120,
+    ) -> None:
+        """Creates a Secret for a service's user, or replaces all its keys.
+
+        `name` contains `$(user)`, as in "$(user)-keys", and the service's entry in the chart must list it. The files in
+        running Pods change a moment after the call, and later commands get the new variables. No call reads a Secret.
+
+        Raises `ApiError` with the reason Forbidden if the Secret exists and belongs to another user or service.
+        """
+        run_blocking(self._call(timeout).secrets.set(name, data, user, namespace))
+
+    def delete_secret(self, name: str, *, user: str, namespace: str | None = None, timeout: float = 120) -> bool:
+        """Deletes a Secret of a service's user, if it exists.
+
+        `name` is as for `set_secret`. Its files disappear from running Pods, but a process keeps what it has read.
+        """
+        return run_blocking(self._call(timeout).secrets.delete(name, user, namespace))
+
     def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> bool:
         """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 
-        The call waits until the files are purged. It does not delete Secrets, home folders, objects under other
-        policies, or Pods that no `SandboxClient` claimed for the user.
+        The call waits until the files are purged. It does not delete home folders, objects under other policies,
+        or Pods that no `SandboxClient` claimed for the user. Delete the user's Secrets with `delete_secret`.
         """
         return run_blocking(self._call(timeout).users.delete(user, namespace))
 

@@ -271,6 +271,28 @@ class AsyncClient:
         """
         return await self._call(timeout).workspaces.delete(workspace, user, retain=retain, force=force)
 
+    async def set_secret(
+        self,
+        name: str,
+        data: Mapping[str, str | bytes],
+        *,
+        user: str,
+        namespace: str | None = None,
+        timeout: float = 120,
+    ) -> None:
+        """Creates a Secret for a service's user, or replaces all its keys.
+
+        See `Client.set_secret` for details.
+        """
+        await self._call(timeout).secrets.set(name, data, user, namespace)
+
+    async def delete_secret(self, name: str, *, user: str, namespace: str | None = None, timeout: float = 120) -> bool:
+        """Deletes a Secret of a service's user, if it exists.
+
+        See `Client.delete_secret` for details.
+        """
+        return await self._call(timeout).secrets.delete(name, user, namespace)
+
     async def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> bool:
         """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 

@@ -113,7 +113,7 @@ func Main(args []string) (code int, ours bool) {
 
 func enter(volumes []string) error {
 	if err := checkLayout(volumes); err != nil {
-		return fmt.Errorf("the container does not run the root image as examples/root/pool.yaml does: %w", err)
+		return fmt.Errorf("the container does not run the root image as the chart's pools with root: true do: %w", err)
 	}
 	if err := unix.MoveMount(rootFD, "", unix.AT_FDCWD, rootfs.StagingDir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return os.NewSyscallError("move_mount", err)

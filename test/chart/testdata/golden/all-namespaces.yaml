@@ -29,12 +29,12 @@
 # -          port: 9808
 # +          port: 9900
 #    egress:
-#      # DNS to any address: a node-local cache has no Pod to select.
 #      - ports:
+#        - port: 53
 # ...
-#            port: 53
-#          - protocol: TCP
-#            port: 53
+#        to:
+#        - ipBlock:
+#            cidr: 169.254.20.10/32
 # +    # git to any address: the agent checks each address itself.
 # +    - ports:
 # +        - protocol: TCP

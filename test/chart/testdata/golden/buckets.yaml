@@ -48,12 +48,19 @@ spec:
   # The agent connects through the unix socket.
   ingress: []
   egress:
-    # DNS to any address: a node-local cache has no Pod to select.
     - ports:
-        - protocol: UDP
-          port: 53
-        - protocol: TCP
-          port: 53
+      - port: 53
+        protocol: UDP
+      - port: 53
+        protocol: TCP
+    - ports:
+      - port: 53
+        protocol: UDP
+      - port: 53
+        protocol: TCP
+      to:
+      - ipBlock:
+          cidr: 169.254.20.10/32
     # Buckets. A tenant's Secret specifies the endpoint, and its host name can resolve to any
     # address, so sensitive addresses are excluded.
     - ports:

@@ -75,8 +75,8 @@ spec:
 # +        - protocol: TCP
 # +          port: 9405
 #    egress:
-#      # DNS to any address: a node-local cache has no Pod to select.
 #      - ports:
+#        - port: 53
 --- # NetworkPolicy datalayer-node-mounts-supervisor: as in buckets.yaml, except:
 #      # address, so sensitive addresses are excluded.
 #      - ports:
@@ -1568,6 +1568,8 @@ spec:
         app.kubernetes.io/component: workspaces
       annotations:
         kubectl.kubernetes.io/default-container: controller
+        # Its emptyDirs hold only temporary files, but would keep cluster-autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
         prometheus.io/scrape: "true"
         prometheus.io/port: "9404"
         prometheus.io/path: /metrics

@@ -26,8 +26,8 @@ description: Holder Pods of node-mounts, which keep volumes and images mounted f
 # +        - protocol: TCP
 # +          port: 9405
 #    egress:
-#      # DNS to any address: a node-local cache has no Pod to select.
 #      - ports:
+#        - port: 53
 --- # ResourceQuota datalayer-node-mounts-critical-pods: as in least.yaml, except:
 #      matchExpressions:
 #        - scopeName: PriorityClass

@@ -36,12 +36,19 @@ spec:
         - protocol: TCP
           port: 9808
   egress:
-    # DNS to any address: a node-local cache has no Pod to select.
     - ports:
-        - protocol: UDP
-          port: 53
-        - protocol: TCP
-          port: 53
+      - port: 53
+        protocol: UDP
+      - port: 53
+        protocol: TCP
+    - ports:
+      - port: 53
+        protocol: UDP
+      - port: 53
+        protocol: TCP
+      to:
+      - ipBlock:
+          cidr: 169.254.20.10/32
     # The API server.
     - ports:
         - protocol: TCP

@@ -16,8 +16,8 @@
 # +        - protocol: TCP
 # +          port: 9405
 #    egress:
-#      # DNS to any address: a node-local cache has no Pod to select.
 #      - ports:
+#        - port: 53
 ---
 # Source: node-mounts/templates/store.yaml
 # For the store proxies. A NetworkPolicy applies to all containers of a Pod.
@@ -324,9 +324,9 @@ spec:
 #              - --leader-elect
 #            env:
 --- # Deployment datalayer-node-mounts-workspaces: as in controller.yaml, except:
-#          app.kubernetes.io/component: workspaces
-#        annotations:
 #          kubectl.kubernetes.io/default-container: controller
+#          # Its emptyDirs hold only temporary files, but would keep cluster-autoscaler from removing the node.
+#          cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
 # +        eks.amazonaws.com/skip-containers: controller
 # +        azure.workload.identity/skip-containers: controller
 #          prometheus.io/scrape: "true"

@@ -1,8 +1,8 @@
 --- # NetworkPolicy datalayer-node-mounts: as in least.yaml
 --- # NetworkPolicy datalayer-node-mounts-supervisor: as in buckets.yaml, except:
-#            port: 53
-#          - protocol: TCP
-#            port: 53
+#        to:
+#        - ipBlock:
+#            cidr: 169.254.20.10/32
 # -    # Buckets. A tenant's Secret specifies the endpoint, and its host name can resolve to any
 # -    # address, so sensitive addresses are excluded.
 # -    - ports:

@@ -59,7 +59,8 @@ def own_template(name, *, with_packages=False):
     container["ports"] = [{"name": "sandboxd-rest", "containerPort": 8080}]
     container["securityContext"]["readOnlyRootFilesystem"] = False
     del spec["securityContext"]["runAsUser"], spec["securityContext"]["runAsGroup"]
-    spec |= {"initContainers": spec["initContainers"][:1], "volumes": [{"name": "programs", "emptyDir": {}}]}
+    copy = {"command": ["cp", "/usr/local/bin/sandboxd", "/opt/node-mounts/"], "volumeMounts": [programs]}
+    spec |= {"initContainers": [spec["initContainers"][0] | copy], "volumes": [{"name": "programs", "emptyDir": {}}]}
     if with_packages:
         spec["volumes"].append({"name": "packages", "image": {"reference": PACKAGES.reference}})
         container["volumeMounts"].append({"name": "packages", "mountPath": "/mnt/datalayer/packages"})

@@ -51,7 +51,7 @@ LASTING = {
     "sandbox has exited with status 3": lambda _, c: c.update(command=["sh", "-c", "exit 3"]),
     "sandbox cannot run its command": lambda _, c: c.update(command=["absent"]),
     'secret "absent" not found': lambda _, c: c.update(envFrom=[{"secretRef": {"name": "absent"}}]),
-    "copy-sandboxd has exited with status 1": lambda s, _: s["initContainers"][0].update(command=["cp"]),
+    "wait-for-mounts has exited with status 1": lambda s, _: s["initContainers"][0].update(command=["cp"]),
     "public key.*hint: .*ConfigMap": lambda s, _: public_key(s).update(name="absent"),
     'RuntimeClass "absent" not found': lambda s, _: s.update(runtimeClassName="absent"),
 }
@@ -106,7 +106,7 @@ def test_a_missing_pool_secret_or_right_is_named(sandboxes, ada):
         sandboxes.create_sandbox(POOL, **ada.call)
     api_client = config.new_client_from_config(os.environ["ADMIN_KUBECONFIG"])
     api_client.set_default_header("Impersonate-User", "stranger")
-    with fails("Forbidden", 'cannot create resource "sandboxclaims".*account.yaml'):
+    with fails("Forbidden", 'cannot create resource "sandboxclaims".*value services'):
         SandboxClient(**OPTIONS, api_client=api_client).create_sandbox(POOL)
 
 

@@ -13,8 +13,19 @@ import k8s_agent_sandbox
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, claims, expire, get, kubectl, output, until
-from node_mounts import Client, Home, InvalidArgumentError, NodeMountsError, PolicyDeniedError, Workspace
+from node_mounts import Client, Home, InvalidArgumentError, NodeMountsError, PolicyDeniedError, Secret, Workspace
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
+
+
+def test_a_service_stores_the_keys_of_a_user_who_had_none(sandboxes, ada):
+    user, client = f"{ada.name}@example.org", Client(policy=OPTIONS["policy"], namespace=OPTIONS["namespace"])
+    keys = Secret("keys", "$(user)-keys", optional=True)
+    sandbox = sandboxes.create_sandbox(POOL, user=user, mounts=[keys, ada.app])
+    assert output(sandbox, "ls /home/keys; echo ${API_KEY-none}") == "none"
+    client.set_secret(keys.name, {"API_KEY": ada.key}, user=user)
+    until(lambda: output(sandbox, "echo $API_KEY") == ada.key)
+    assert client.delete_secret(keys.name, user=user)
+    until(lambda: output(sandbox, "ls /home/keys; echo ${API_KEY-none}") == "none")
 
 
 def test_the_page_works_as_printed(ada, capsys):

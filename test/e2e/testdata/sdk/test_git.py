@@ -41,6 +41,7 @@ class Page:
         self.names = {"connection": CONNECTION}
         self.directory = Path(os.environ["GIT_ROOT"], user)
         self.directory.mkdir()
+        (self.directory / "charts").symlink_to(Path(os.environ["REPOSITORY"], "charts"))
         self.on_server(REPOSITORIES)
         self.on_server(re.findall("```sh\n(.*?)```", text, re.DOTALL)[0])
         trust = {"ca.crt": Path(os.environ["GIT_SSL_CAINFO"]).read_text(), "GIT_SSL_CAINFO": "/home/git/ca.crt"}

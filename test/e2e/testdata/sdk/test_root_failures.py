@@ -198,7 +198,7 @@ def test_a_pod_without_the_sdk_gets_its_root_and_a_token(ada):
     pod["metadata"]["name"] = name = f"{POOL}-no-sdk"
     spec = pod["spec"]
     container = spec["containers"][0]
-    del spec["initContainers"][0], container["readinessProbe"], container["livenessProbe"]
+    del container["readinessProbe"], container["livenessProbe"]
     spec["initContainers"][0]["command"] = ["node-mounts-sandbox", "wait"]
     container["args"] = ["node-mounts-sandbox", "exec", "--", "sh", "-c", "echo started in $PWD; exec sleep 1000"]
     spec |= {"automountServiceAccountToken": True, "terminationGracePeriodSeconds": 600}

@@ -5,7 +5,7 @@ import shlex
 import socket
 
 import pytest
-from lab import KEYS, OPTIONS, POOL, claims, until
+from lab import KEYS, OPTIONS, POOL, claims, kubectl, until
 from node_mounts import Workspace
 from node_mounts.sandboxes import SandboxClient
 from playwright.sync_api import expect, sync_playwright
@@ -106,7 +106,8 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
 
 
 def test_an_error_shows_its_reason_and_remedy(page):
-    log_in(page, "without-keys")
+    kubectl("create", "secret", "generic", "stranger-keys")
+    log_in(page, "stranger")
     page.get_by_role("button", name="New conversation").click()
     expect(page.locator("#error strong")).to_have_text("SecretRefused")
     expect(page.locator("#error p")).to_contain_text("mounts.datalayer.io/mountable")

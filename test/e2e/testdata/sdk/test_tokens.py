@@ -81,7 +81,7 @@ def test_a_missing_or_wrong_key_has_its_reason(sandboxes, monkeypatch):
     claim = sandboxes.create_sandbox(POOL).claim_name
     monkeypatch.delenv("NODE_MOUNTS_TOKEN_KEY")
     another = subprocess.check_output(["openssl", "genrsa", "2048"], text=True)
-    public = get("configmap", "sandbox-public-key")["data"]["key"]
+    public = get("configmap", "coding-agent.sandbox-token-key.pub")["data"]["key"]
     for key, problem in {None: "has no token key", another: "does not decrypt", public: "RSA private key"}.items():
         with pytest.raises(NodeMountsError, match=problem):
             SandboxClient(**OPTIONS, token_key=key).get_sandbox(claim).commands.run("true")

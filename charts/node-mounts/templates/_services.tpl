@@ -1,0 +1,110 @@
+{{- /*
+The value services as a JSON list, with each entry's name and defaults. Its pools are such a list too. Entries that were
+removed with null are omitted.
+*/ -}}
+{{- define "node-mounts.services" -}}
+{{- $services := list -}}
+{{- range $name, $values := .Values.services -}}
+{{- if not (kindIs "invalid" $values) -}}
+{{- $service := dict
+  "name" $name "namespace" $name "sandboxNamespace" (first $.Values.namespaces) "maxSize" "1Gi" "secrets" (list "$(user)-keys")
+  "repositories" list "images" list "allow" list "pools" dict
+-}}
+{{- include "node-mounts.override" (list $service $values) -}}
+{{- $_ := set $service "keySecret" ($service.tokenKeySecret | default "sandbox-token-key") -}}
+{{- /* Another key thus changes the pools' templates, which renews their Pods. */ -}}
+{{- $_ := set $service "keyConfigMap" (printf "%s.%s.pub" $name $service.keySecret) -}}
+{{- $pools := list -}}
+{{- range $poolName, $poolValues := $service.pools -}}
+{{- if not (kindIs "invalid" $poolValues) -}}
+{{- /* A workspace takes twice its size, besides its base. 4Gi is the size of one that names none. */ -}}
+{{- $size := min (include "node-mounts.bytes" $service.maxSize) 4294967296 -}}
+{{- $pool := dict "name" $poolName "replicas" 3 "runtime" "runc" "root" false "reserve" (mul $size 3) -}}
+{{- include "node-mounts.override" (list $pool $poolValues) -}}
+{{- $pools = append $pools $pool -}}
+{{- end -}}
+{{- end -}}
+{{- $services = append $services (set $service "pools" $pools) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $services -}}
+{{- end -}}
+
+{{- /* Replaces entries of a map. mergeOverwrite would ignore those that are 0 or empty. Takes `list MAP OTHER`. */ -}}
+{{- define "node-mounts.override" -}}
+{{- range $key, $value := last . -}}{{- $_ := set (first $) $key $value -}}{{- end -}}
+{{- end -}}
+
+{{- /* Changes a part of a Pod template in place, like a strategic merge patch. Takes `list MAP PATCH`. */ -}}
+{{- define "node-mounts.patch" -}}
+{{- $target := first . -}}
+{{- $mergeKeys := dict
+  "containers" "name" "initContainers" "name" "volumes" "name" "env" "name"
+  "volumeMounts" "mountPath" "ports" "containerPort" "topologySpreadConstraints" "topologyKey"
+-}}
+{{- range $field, $value := last . -}}
+{{- $old := get $target $field -}}
+{{- if kindIs "invalid" $value -}}
+{{- $_ := unset $target $field -}}
+{{- else if and (kindIs "map" $value) (kindIs "map" $old) -}}
+{{- include "node-mounts.patch" (list $old $value) -}}
+{{- else if and (kindIs "slice" $value) (kindIs "slice" $old) (hasKey $mergeKeys $field) -}}
+{{- $key := get $mergeKeys $field -}}
+{{- range $item := $value -}}
+{{- $same := dict -}}
+{{- range $old -}}
+{{- if eq (toString (get . $key)) (toString (get $item $key)) -}}{{- $same = . -}}{{- end -}}
+{{- end -}}
+{{- if $same -}}
+{{- include "node-mounts.patch" (list $same $item) -}}
+{{- else -}}
+{{- $_ := set $target $field (append (get $target $field) $item) -}}
+{{- end -}}
+{{- end -}}
+{{- else -}}
+{{- $_ := set $target $field $value -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* The patterns of the Secrets that a service may write for its users, as a JSON list. Takes the service. */ -}}
+{{- define "node-mounts.writableSecrets" -}}
+{{- $patterns := list -}}
+{{- range concat .secrets (ternary (list "$(user)-git") list (not (empty .repositories))) -}}
+{{- if regexMatch "^[a-z0-9.-]*\\$\\(user\\)[a-z0-9.-]*$" . -}}{{- $patterns = append $patterns . -}}{{- end -}}
+{{- end -}}
+{{- toJson $patterns -}}
+{{- end -}}
+
+{{- define "node-mounts.checkServices" -}}
+{{- $served := include "node-mounts.namespaces" . | fromJsonArray -}}
+{{- $owners := dict -}}
+{{- range $service := include "node-mounts.services" . | fromJsonArray -}}
+{{- $at := printf "services.%s" .name -}}
+{{- if not $.Values.controller.enabled -}}
+{{- fail (printf "%s needs controller.enabled: the controller grants the mounts of its sandboxes" $at) -}}
+{{- end -}}
+{{- if or (not $served) (has .namespace $served) -}}
+{{- fail (printf "%s would run in the served namespace %s, where every node could read its token key: give it a namespace that is not in namespaces" $at .namespace) -}}
+{{- end -}}
+{{- if eq .namespace $.Release.Namespace -}}
+{{- fail (printf "%s would run in the release's namespace, where creating a Pod amounts to root on the nodes: give it a namespace of its own" $at) -}}
+{{- end -}}
+{{- if not (has .sandboxNamespace $served) -}}
+{{- fail (printf "%s.sandboxNamespace is %s, which is not served: add it to namespaces" $at .sandboxNamespace) -}}
+{{- end -}}
+{{- if and .pools (include "node-mounts.hasCluster" $) (not ($.Capabilities.APIVersions.Has "extensions.agents.x-k8s.io/v1beta1/SandboxWarmPool")) -}}
+{{- fail (printf "%s.pools need agent-sandbox with its extensions: install its manifest sandbox-with-extensions.yaml first" $at) -}}
+{{- end -}}
+{{- range .pools -}}
+{{- $object := printf "%s/%s" $service.sandboxNamespace .name -}}
+{{- with get $owners $object -}}
+{{- fail (printf "%s and %s both have the pool %s: rename one of them" . $at $object) -}}
+{{- end -}}
+{{- $_ := set $owners $object $at -}}
+{{- if not (or .root .image) -}}
+{{- fail (printf "%s.pools.%s has no image: set image, or root: true for sandboxes that each choose their own" $at .name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,47 @@
+{{- include "node-mounts.resolveValues" . -}}
+{{- range $service := include "node-mounts.services" . | fromJsonArray }}
+{{- range $pool := .pools }}
+{{- $metadata := dict "name" .name "namespace" $service.sandboxNamespace "labels" (include "node-mounts.labels" $ | fromYaml) }}
+---
+apiVersion: extensions.agents.x-k8s.io/v1beta1
+kind: SandboxTemplate
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+spec:
+  {{- with .networkPolicy }}
+  networkPolicy:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  podTemplate:
+    {{- include "node-mounts.poolTemplate" (dict "root" $ "service" $service "pool" $pool) | nindent 4 }}
+---
+apiVersion: extensions.agents.x-k8s.io/v1beta1
+kind: SandboxWarmPool
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+spec:
+  replicas: {{ int .replicas }}
+  sandboxTemplateRef:
+    name: {{ .name | quote }}
+  # Pods of an old template cannot be handed out. Claimed ones keep running.
+  updateStrategy:
+    type: Recreate
+---
+# agent-sandbox's own NetworkPolicy admits only its router.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      mounts.datalayer.io/pool: {{ .name | quote }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: {{ $service.namespace | quote }}
+      ports: [{port: 24801}, {port: 24802}]
+{{- end }}
+{{- end }}
