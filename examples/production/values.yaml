@@ -22,7 +22,7 @@ controller:                         # these values apply to both controllers
   replicas: 2
   nodeSelector: {}                  # nodes without sandboxes, such as {eks.amazonaws.com/nodegroup: system}
   retention: 168h                   # how long a workspace's files are kept after `kubectl delete`
-  labels:                           # only agent-sandbox may link a Pod to a SandboxClaim, and so to its mounts
+  labels:                           # for pools of your own: only agent-sandbox may link a Pod to a SandboxClaim
     agents.x-k8s.io/claim-uid: ["system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"]
   resources:                        # enough for 100,000 idle workspaces
     requests: {cpu: 100m, memory: 400Mi}

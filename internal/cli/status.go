@@ -83,6 +83,8 @@ func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 	switch {
 	case hasOwner && hasOtherMode, hasOwner && len(args) > 0:
 		return cmdline.Usage(errors.New("--user and --workspace cannot be combined with POD, --nodes, --watch or --expect-none"), "")
+	case s.policy != "" && s.forUser == "":
+		return cmdline.Usage(errors.New("--policy needs --user"), "")
 	case s.workspace != "" && s.allNamespaces:
 		return cmdline.Usage(errors.New("--workspace cannot be combined with -A: use -n"), "")
 	case s.workspace != "":

@@ -21,7 +21,8 @@ type ownerStatus struct {
 	Pods       []podSummary         `json:"pods"`
 }
 
-// showUser needs no policy, unlike the commands that translate a user's names.
+// showUser does not call operate, which would need to know the user's policy. A grant names no policy, so --policy
+// selects only among the workspaces.
 func (s *statusOptions) showUser(cmd *cobra.Command) error {
 	ctx := cmd.Context()
 	c, err := s.connect()
@@ -97,8 +98,11 @@ func (o *operation) printWorkspacesWithProblems(all []v1alpha1.Workspace) error 
 	}
 	for _, w := range all {
 		for _, c := range w.Status.Conditions {
-			isExpected := c.Type == v1alpha1.ConditionReady || c.Type == v1alpha1.ConditionSaved
-			if isProblem := isExpected != (c.Status == metav1.ConditionTrue); isProblem {
+			healthy := metav1.ConditionFalse // as for ChangesLost and Damaged
+			if c.Type == v1alpha1.ConditionReady || c.Type == v1alpha1.ConditionSaved {
+				healthy = metav1.ConditionTrue
+			}
+			if c.Status != healthy {
 				fmt.Fprintln(o.out, cmdline.Sanitize(fmt.Sprintf("%s: %s: %s", client.PlainName(w.Name), c.Reason, c.Message)))
 			}
 		}

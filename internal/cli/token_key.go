@@ -79,7 +79,7 @@ func (o *operation) ensureTokenKey(ctx context.Context, name metav1.ObjectMeta, 
 		secret, err = o.createTokenKey(ctx, name)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("get the token key %s/%s: %w", name.Namespace, name.Name, err)
+		return nil, fmt.Errorf("prepare the token key %s/%s: %w", name.Namespace, name.Name, err)
 	}
 	parsed, _ := keyutil.ParsePrivateKeyPEM(secret.Data[tokenKeyField]) // the next error says more
 	key, isRSA := parsed.(*rsa.PrivateKey)

@@ -19,7 +19,7 @@ KEYS = "$(user)-keys"
 @pytest.fixture(scope="module")
 def service(controllers: None, kubeconfig: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
     file = tmp_path_factory.mktemp("service") / "kubeconfig"
-    install(Cluster(kubeconfig, NAMESPACE), "keeper", {}, file)
+    install(Cluster(kubeconfig, NAMESPACE), "keeper", {"secrets": [KEYS, "$(user)-ssh-keys"]}, file)
     with config.new_client_from_config(str(file)) as api_client:
         yield Client(policy="keeper", namespace=NAMESPACE, api_client=api_client)
 
@@ -54,6 +54,13 @@ def test_another_services_secret_is_neither_changed_nor_mounted(service: Client,
     with pytest.raises(MountError, match="does not name this owner"):
         service.mount(agent.pod, Secret("keys", KEYS, optional=True), user=user)
     assert data_of(served, expand_name(KEYS, user)) == {"KEY": b"value"}
+
+
+def test_a_name_that_two_users_could_have_stays_with_the_first(service: Client, served: Cluster) -> None:
+    service.set_secret("$(user)-ssh-keys", {"KEY": "eve's"}, user="eve")
+    with pytest.raises(ApiError, match="does not belong to this user"):
+        service.delete_secret(KEYS, user="eve-ssh")
+    assert data_of(served, "eve-ssh-keys") == {"KEY": b"eve's"}
 
 
 @pytest.mark.parametrize(

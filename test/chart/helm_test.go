@@ -12,6 +12,7 @@ import (
 	releasev1 "helm.sh/helm/v4/pkg/release/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/cli-runtime/pkg/genericclioptions"
@@ -53,6 +54,7 @@ func TestHelmOnARealAPIServer(t *testing.T) {
 	t.Run("only the agent and the supervisor need more than restricted Pod Security", func(t *testing.T) { h.podSecurity(t, r) })
 	t.Run("the hook may only list Pods and Workspaces, and is always deleted", func(t *testing.T) { preDeleteHook(t, r) })
 	t.Run("an upgrade is refused if it strands a workspace", func(t *testing.T) { strandedWorkspaces(t, j) })
+	t.Run("a service gets no right to Secrets before its admission policy", h.newService)
 	t.Run("a second release must not collide with the first", h.secondRelease)
 	t.Run("mounts and data outlast upgrades and uninstalling", func(t *testing.T) { h.lifecycle(t, r) })
 }
@@ -159,6 +161,23 @@ func preDeleteHook(t *testing.T, r rendered) {
 		a := o.(client.Object).GetAnnotations()
 		if a["helm.sh/hook"] != "pre-delete" || !strings.Contains(a["helm.sh/hook-delete-policy"], "hook-succeeded,hook-failed") {
 			t.Errorf("the %T has the annotations %v", o, a)
+		}
+	}
+}
+
+// newService renders against the cluster, as an upgrade does. Helm runs no later hook after an error.
+func (h helm) newService(t *testing.T) {
+	upgrade := action.NewUpgrade(h.configuration(t))
+	upgrade.Namespace, upgrade.ResetThenReuseValues, upgrade.DryRunStrategy = namespace, true, action.DryRunServer
+	release, err := upgrade.RunWithContext(t.Context(), "nm", the(t), merge(t, "services.agent.sandboxNamespace: "+runtimes))
+	ok(t, err)
+	r := decodeRelease(t, release.(*releasev1.Release))
+	if hook := named[*rbacv1.RoleBinding](t, r.hooks, "agent-secrets").Annotations["helm.sh/hook"]; hook != "post-install,post-upgrade" {
+		t.Errorf("the RoleBinding is the hook %q", hook)
+	}
+	for _, binding := range all[*rbacv1.RoleBinding](r.objects) {
+		if binding.RoleRef.Name == "agent-secrets" {
+			t.Errorf("%s binds the Role before the hooks", binding.Name)
 		}
 	}
 }

@@ -32,12 +32,12 @@ func usersSecret(name, value string, change func(*corev1.Secret)) *corev1.Secret
 
 // servicesWriteOnlyTheirUsersSecrets gives the service of aService its Role and its admission policy.
 func servicesWriteOnlyTheirUsersSecrets(t *testing.T, j *judge) {
-	const name = fullname + "-secrets-of-agent"
+	const name = fullname + "-secrets." + runtimes + ".agent"
 	r := must(t, aService)
 	j.apply(t, rendered{objects: []runtime.Object{
 		named[*admissionv1.ValidatingAdmissionPolicy](t, r.objects, name), named[*admissionv1.ValidatingAdmissionPolicyBinding](t, r.objects, name),
 	}})
-	j.bind(t, runtimes, named[*rbacv1.RoleBinding](t, r.objects, "agent").Subjects[0], named[*rbacv1.Role](t, r.objects, "agent").Rules...)
+	j.bind(t, runtimes, named[*rbacv1.RoleBinding](t, r.objects, "agent-secrets").Subjects[0], named[*rbacv1.Role](t, r.objects, "agent-secrets").Rules...)
 	ctx, admin := t.Context(), j.admin.CoreV1().Secrets(runtimes)
 	api := j.withOwnRights(t, serviceAccount("agent", "agent", "")).CoreV1()
 	service := api.Secrets(runtimes)

@@ -82,9 +82,10 @@ func TestAPodTemplateChangesOnlyWhatItNames(t *testing.T) {
 	sandbox.Env = []corev1.EnvVar{{Name: "HOME", Value: "/home/me"}, {Name: "TZ", Value: "UTC"}, {Name: "LANG", Value: "C"}}
 	sandbox.VolumeMounts = append(sandbox.VolumeMounts, corev1.VolumeMount{Name: "shm", MountPath: "/dev/shm"})
 	sandbox.LivenessProbe = nil
+	delete(sandbox.Resources.Limits, corev1.ResourceCPU)
 	want.Spec.Containers = append(want.Spec.Containers, corev1.Container{Name: "proxy", Image: "proxy"})
 
-	got := podOfPool(t, inPool(`{podTemplate: {metadata: {labels: {team: red}}, spec: {
+	got := podOfPool(t, inPool(`{resources: {limits: {cpu: null}}, podTemplate: {metadata: {labels: {team: red}}, spec: {
   securityContext: {runAsUser: 7}, volumes: [{name: shm}],
   containers: [{name: proxy, image: proxy}, {name: sandbox, livenessProbe: null, volumeMounts: [{name: shm, mountPath: /dev/shm}],
     env: [{name: TZ, value: UTC}, {name: HOME, value: /home/me}, {name: LANG, value: C}]}]}}}`))
@@ -111,6 +112,10 @@ func TestAServiceGetsItsPolicyAndReachesOnlyItsPools(t *testing.T) {
 	}
 	network := named[*networkingv1.NetworkPolicy](t, r.objects, "assistants").Spec
 	from := network.Ingress[0].From[0].NamespaceSelector.MatchLabels[corev1.LabelMetadataName]
+	isKept := named[*networkingv1.NetworkPolicy](t, r.objects, "assistants").Annotations["helm.sh/resource-policy"] == "keep"
+	if !isKept || !slices.Contains(network.PolicyTypes, networkingv1.PolicyTypeEgress) || len(network.Egress) > 0 {
+		t.Error("removing the pool would let its running sandboxes reach any address")
+	}
 	if from != "apps" || !selects(t, &network.PodSelector, podOfPool(t)) {
 		t.Errorf("the NetworkPolicy is %+v", network)
 	}
@@ -141,18 +146,24 @@ func TestTheJobMayCreateOnlyATokenKeyThatTheValuesDoNotName(t *testing.T) {
 func TestAServiceThatCannotWorkIsRefused(t *testing.T) {
 	t.Parallel()
 	for values, want := range map[string]string{
-		"services.agent.namespace: " + runtimes:                    "every node could read its token key",
-		`{namespaces: ["*"], credentials: false}`:                  "every node could read its token key",
-		"services.agent.namespace: " + namespace:                   "amounts to root on the nodes",
-		"services.agent.sandboxNamespace: other":                   "add it to namespaces",
-		"controller.enabled: false":                                "needs controller.enabled",
-		"services.default: {}":                                     "default",
-		"services.other.pools.assistants: {image: a}":              "both have the pool",
-		"services.agent.pools.other: {replicas: 1}":                "has no image",
-		inPool("{replica: 1}"):                                     "replica",
-		inPool("{resources: {requests: {memory: 4Gi}}}"):           "raise its resources.limits.memory",
-		inPool("{resources: {limits: {cpu: 10m}}}"):                "raise its resources.limits.cpu",
-		inPool("{podTemplate: {spec: {containers: [{name: a}]}}}"): "name it sandbox",
+		"services.agent.namespace: " + runtimes:                     "every node could read its token key",
+		`{namespaces: ["*"], credentials: false}`:                   "every node could read its token key",
+		"services.agent.namespace: " + namespace:                    "amounts to root on the nodes",
+		"services.agent.sandboxNamespace: other":                    "add it to namespaces",
+		"namespaces: [other, " + runtimes + "]":                     "needs sandboxNamespace",
+		"services.agent.maxSize: 10":                                "with a unit",
+		`services.agent.secrets: ["${user}-keys"]`:                  "secrets",
+		"services.agent.repositories: [github.com/acme/*]":          "repositories",
+		inPool("{resources: {requests: {ephemeral-storage: 1Gi}}}"): "lower its reserve",
+		inPool("{resources: {limits: {ephemeral-storage: 2Gi}}}"):   "lower its reserve",
+		"controller.enabled: false":                                 "needs controller.enabled",
+		"services.default: {}":                                      "default",
+		"services.other.pools.assistants: {image: a}":               "both have the pool",
+		"services.agent.pools.other: {replicas: 1}":                 "has no image",
+		inPool("{replica: 1}"):                                      "replica",
+		inPool("{resources: {requests: {memory: 4Gi}}}"):            "raise its resources.limits.memory",
+		inPool("{resources: {limits: {cpu: 10m}}}"):                 "raise its resources.limits.cpu",
+		inPool("{podTemplate: {spec: {containers: [{name: a}]}}}"):  "name it sandbox",
 	} {
 		_, err := render(t, aService, values)
 		wantError(t, err, want)

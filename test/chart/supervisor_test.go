@@ -168,7 +168,7 @@ func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
 		t.Errorf("%d policies choose the supervisor", chosen)
 	}
 	stores := withBuckets(t, "kinds.bucket: {ports: [9000, 443], egressTo: [{namespaceSelector: {matchLabels: {app: minio}}}]}")
-	to := named[*networkingv1.NetworkPolicy](t, stores.objects, fullname+"-supervisor").Spec.Egress[1]
+	to := named[*networkingv1.NetworkPolicy](t, stores.objects, fullname+"-supervisor").Spec.Egress[2]
 	if len(to.Ports) != 2 || len(to.To) != 1 || to.To[0].NamespaceSelector.MatchLabels["app"] != "minio" {
 		t.Errorf("of the stores that are named it reaches %+v", to)
 	}

@@ -55,7 +55,7 @@ func TestOneValuesFileReachesAFirstSandbox(t *testing.T) {
 	const registry, tag = publicRegistryHost + "/team", "unknown" // the Dockerfile's default, whose layers exist
 	values := strings.NewReplacer(
 		"registry.example.com/node-mounts, tag: v1", registry+"/node-mounts, tag: "+tag,
-		"s3://acme-workspaces?region=eu-west-1", bucket.location(), "registry.example.com/agent:v1", "python:3.11",
+		"s3://acme-workspaces/store?region=eu-west-1", bucket.location(), "registry.example.com/agent:v1", "python:3.11",
 	).Replace(codeBlocks(t, productionPage, "yaml")[0])
 	must(t, os.WriteFile(filepath.Join(r.dir, "values.yaml"), []byte(values), 0o600))
 	blocks := commandBlocks(t, productionPage, "")

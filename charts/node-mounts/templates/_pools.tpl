@@ -11,6 +11,12 @@
 {{- fail (printf "the container %v of the pool %s has no image: name it sandbox to change the pool's own container" .name $.pool.name) -}}
 {{- end -}}
 {{- end -}}
+{{- $reserve := include "node-mounts.bytes" .pool.reserve | float64 -}}
+{{- range $amounts := $sandbox.resources -}}
+{{- if and (hasKey $amounts "ephemeral-storage") (lt (float64 (include "node-mounts.bytes" (get $amounts "ephemeral-storage"))) $reserve) -}}
+{{- fail (printf "the pool %s reserves %s of disk space, which exceeds its ephemeral-storage: raise that, or lower its reserve" $.pool.name (include "node-mounts.mebibytes" $reserve)) -}}
+{{- end -}}
+{{- end -}}
 {{- range $name, $limit := dig "resources" "limits" dict $sandbox -}}
 {{- $request := dig "resources" "requests" $name 0 $sandbox -}}
 {{- if gt (float64 (include "node-mounts.number" $request)) (float64 (include "node-mounts.number" $limit)) -}}
@@ -35,6 +41,9 @@ metadata:
 spec:
   {{- if eq .pool.runtime "gvisor" }}
   runtimeClassName: gvisor
+  {{- end }}
+  {{- with $values.imagePullSecrets }}
+  imagePullSecrets: {{ toJson . }}
   {{- end }}
   automountServiceAccountToken: false
   securityContext:
@@ -113,8 +122,9 @@ spec:
 {{- $gateway := dict "name" .root.Values.pods.volumeName "mountPath" "/mnt/datalayer" "mountPropagation" "HostToContainer" -}}
 spec:
   {{- if eq .pool.runtime "runc" }}
-  {{- /* Root in the Pod is then not root on the node. Under gVisor, a read-only volume would make its mounts read-only too. */}}
+  {{- /* Root in the Pod is then not root on the node. */}}
   hostUsers: false
+  {{- /* Only runc leaves the mounts in a read-only volume writable. */}}
   {{- $_ := set $gateway "readOnly" true }}
   {{- end }}
   {{- /* Commands can then run as the image's USER, or as any other. */}}

@@ -12,12 +12,12 @@ removed with null are omitted.
 -}}
 {{- include "node-mounts.override" (list $service $values) -}}
 {{- $_ := set $service "keySecret" ($service.tokenKeySecret | default "sandbox-token-key") -}}
-{{- /* Another key thus changes the pools' templates, which renews their Pods. */ -}}
+{{- /* With the Secret in this name, a new key changes the pools' templates, which renews their Pods. */ -}}
 {{- $_ := set $service "keyConfigMap" (printf "%s.%s.pub" $name $service.keySecret) -}}
 {{- $pools := list -}}
 {{- range $poolName, $poolValues := $service.pools -}}
 {{- if not (kindIs "invalid" $poolValues) -}}
-{{- /* A workspace takes twice its size, besides its base. 4Gi is the size of one that names none. */ -}}
+{{- /* The default reservation is twice a workspace's default size, and once more for its base. That size is at most 4Gi. */ -}}
 {{- $size := min (include "node-mounts.bytes" $service.maxSize) 4294967296 -}}
 {{- $pool := dict "name" $poolName "replicas" 3 "runtime" "runc" "root" false "reserve" (mul $size 3) -}}
 {{- include "node-mounts.override" (list $pool $poolValues) -}}
@@ -76,6 +76,16 @@ removed with null are omitted.
 {{- toJson $patterns -}}
 {{- end -}}
 
+{{- /*
+The annotations with which Helm creates an object after all others, and only if they have succeeded. The next upgrade,
+which renders the object without them, adopts it. A permanent hook would be deleted and recreated in each upgrade.
+*/ -}}
+{{- define "node-mounts.createLast" -}}
+helm.sh/hook: post-install,post-upgrade
+meta.helm.sh/release-name: {{ .Release.Name | quote }}
+meta.helm.sh/release-namespace: {{ .Release.Namespace | quote }}
+{{- end -}}
+
 {{- define "node-mounts.checkServices" -}}
 {{- $served := include "node-mounts.namespaces" . | fromJsonArray -}}
 {{- $owners := dict -}}
@@ -90,6 +100,13 @@ removed with null are omitted.
 {{- if eq .namespace $.Release.Namespace -}}
 {{- fail (printf "%s would run in the release's namespace, where creating a Pod amounts to root on the nodes: give it a namespace of its own" $at) -}}
 {{- end -}}
+{{- /* A default would move the service, away from its users' workspaces, when the order of namespaces changes. */ -}}
+{{- if and (gt (len $served) 1) (not (get $.Values.services .name).sandboxNamespace) -}}
+{{- fail (printf "%s needs sandboxNamespace, because several namespaces are served: name the one in which its sandboxes have run so far" $at) -}}
+{{- end -}}
+{{- if lt (float64 (include "node-mounts.bytes" .maxSize)) 16777216.0 -}}
+{{- fail (printf "%s.maxSize is %v, which is less than the smallest workspace: set it to 16Mi or more, with a unit" $at .maxSize) -}}
+{{- end -}}
 {{- if not (has .sandboxNamespace $served) -}}
 {{- fail (printf "%s.sandboxNamespace is %s, which is not served: add it to namespaces" $at .sandboxNamespace) -}}
 {{- end -}}
@@ -102,6 +119,9 @@ removed with null are omitted.
 {{- fail (printf "%s and %s both have the pool %s: rename one of them" . $at $object) -}}
 {{- end -}}
 {{- $_ := set $owners $object $at -}}
+{{- if and .root (not .image) $.Values.image.digest -}}
+{{- fail (printf "%s.pools.%s needs the root image of the same release as image.digest: set its image" $at .name) -}}
+{{- end -}}
 {{- if not (or .root .image) -}}
 {{- fail (printf "%s.pools.%s has no image: set image, or root: true for sandboxes that each choose their own" $at .name) -}}
 {{- end -}}

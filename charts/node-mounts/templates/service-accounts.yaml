@@ -19,11 +19,6 @@ metadata:
 - {apiGroups: [agents.x-k8s.io], resources: [sandboxes], verbs: [get, list]}
 - {apiGroups: [extensions.agents.x-k8s.io], resources: [sandboxwarmpools, sandboxtemplates], verbs: [get]}
 ` }}
-{{- if include "node-mounts.writableSecrets" . | fromJsonArray }}
-{{- $rules = print $rules `# An admission policy confines these to its users' Secrets. Never add patch, whose response contains the values.
-- {apiGroups: [""], resources: [secrets], verbs: [create, update, delete]}
-` }}
-{{- end }}
 {{- include "node-mounts.servedRole" (dict "root" $ "name" .name "namespace" .sandboxNamespace "subjects" $subjects "rules" $rules) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

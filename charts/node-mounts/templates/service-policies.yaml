@@ -12,10 +12,8 @@ metadata:
     {{- /* Deleting a policy unmounts everything under it, which a rollback to the first revision must not do. */}}
     {{- include "node-mounts.keep" $ | nindent 4 }}
     {{- if and (include "node-mounts.hasCluster" $) (not ($.Capabilities.APIVersions.Has "mounts.datalayer.io/v1alpha1/MountPolicy")) }}
-    {{- /* Helm can create an object together with its CRD only as a hook. The other two annotations let the next upgrade adopt it. */}}
-    helm.sh/hook: post-install,post-upgrade
-    meta.helm.sh/release-name: {{ $.Release.Name | quote }}
-    meta.helm.sh/release-namespace: {{ $.Release.Namespace | quote }}
+    {{- /* Helm cannot create an ordinary object together with its CRD. */}}
+    {{- include "node-mounts.createLast" $ | nindent 4 }}
     {{- end }}
 spec:
   namespaceSelector:

@@ -27,16 +27,19 @@ spec:
   updateStrategy:
     type: Recreate
 ---
-# agent-sandbox's own NetworkPolicy admits only its router.
+# agent-sandbox's own NetworkPolicy admits only its router, and is deleted with the template. This one outlives the pool,
+# so that the sandboxes which still run then have no egress, instead of any.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   {{- toYaml $metadata | nindent 2 }}
+  annotations:
+    {{- include "node-mounts.keep" $ | nindent 4 }}
 spec:
   podSelector:
     matchLabels:
       mounts.datalayer.io/pool: {{ .name | quote }}
-  policyTypes: [Ingress]
+  policyTypes: [Ingress, Egress]
   ingress:
     - from:
         - namespaceSelector:

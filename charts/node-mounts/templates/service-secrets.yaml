@@ -1,12 +1,37 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- range $service := include "node-mounts.services" . | fromJsonArray }}
 {{- with $patterns := include "node-mounts.writableSecrets" . | fromJsonArray }}
-{{- $name := print "secrets-of-" $service.name }}
+{{- /* A Role that is left in an earlier namespace keeps its policy, because that had another name. */}}
+{{- $name := printf "secrets.%s.%s" $service.sandboxNamespace $service.name }}
+{{- $metadata := dict "name" (print $service.name "-secrets") "namespace" $service.sandboxNamespace "labels" (include "node-mounts.labels" $ | fromYaml) }}
 {{- /* A service chooses its users' names, so it could reach every name with this prefix and suffix anyway. */}}
 {{- $regexps := list }}
 {{- range $patterns }}
 {{- $regexps = append $regexps (. | replace "." "[.]" | replace "$(user)" ".+") }}
 {{- end }}
+---
+# Never add patch, whose response contains the values.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [secrets], verbs: [create, update, delete]}
+---
+# Without the admission policy below, the Role would expose every Secret. Helm and Argo CD create such policies last, and
+# stop at an error, so this binding must wait for it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+  annotations:
+    argocd.argoproj.io/sync-wave: "1"
+    {{- $guard := lookup "admissionregistration.k8s.io/v1" "ValidatingAdmissionPolicyBinding" "" (printf "%s-%s" (include "node-mounts.fullname" $) $name) }}
+    {{- if and (include "node-mounts.hasCluster" $) (not $guard) }}
+    {{- include "node-mounts.createLast" $ | nindent 4 }}
+    {{- end }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $metadata.name | quote }}}
+subjects: [{kind: ServiceAccount, name: {{ $service.name | quote }}, namespace: {{ $service.namespace | quote }}}]
 ---
 # RBAC cannot limit which Secrets the service writes.
 apiVersion: admissionregistration.k8s.io/v1
@@ -28,7 +53,8 @@ spec:
         resources: [secrets]
   matchConditions:
     - name: is-from-the-service
-      expression: request.userInfo.username == "system:serviceaccount:{{ $service.namespace }}:{{ $service.name }}"
+      {{- /* In any namespace, so that an upgrade which moves the service has no moment without the policy. */}}
+      expression: request.userInfo.username.matches("^system:serviceaccount:[^:]+:{{ $service.name }}$")
   variables:
     - name: name
       expression: "object == null ? oldObject.metadata.name : object.metadata.name"

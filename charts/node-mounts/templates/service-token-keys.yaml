@@ -1,7 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- /*
 A Job creates each key, because a key that Helm renders would be in the release's record, and Argo CD would replace it
-at each sync. The Job runs before the pools change, and its rights are deleted when it ends.
+at each sync. The Job runs before the pools change, and Helm deletes its rights when it ends.
 */ -}}
 {{- range include "node-mounts.services" . | fromJsonArray }}
 {{- $name := print .name "-token-key" }}

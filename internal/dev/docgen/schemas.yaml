@@ -47,7 +47,7 @@ envVar:
   additionalProperties: false
   required: [name]
   properties: {name: {type: string, pattern: '^[A-Za-z_][A-Za-z0-9_]*$'}, value: {type: string}, valueFrom: {type: object}}
-resources: &resources
+resources:
   additionalProperties: false
   properties:
     requests:
@@ -83,9 +83,9 @@ services:
     properties:
       namespace: *label
       sandboxNamespace: *label
-      repositories: &patterns {type: array, uniqueItems: true, items: {type: string, pattern: '^\S+$'}}
-      images: *patterns
-      secrets: *patterns
+      repositories: {type: array, uniqueItems: true, items: {type: string, pattern: '^(\*\*|\S+:\S+)$'}}
+      images: {type: array, uniqueItems: true, items: {type: string, pattern: '^\S+$'}}
+      secrets: {type: array, uniqueItems: true, items: {type: string, pattern: '^([-a-z0-9.*]|\$\([^)]+\))+$'}}
       maxSize: *size
       allow: {type: array, items: {type: object}}
       limits:
@@ -106,6 +106,13 @@ services:
             root: {type: boolean}
             runtime: {enum: [runc, gvisor]}
             reserve: *size
-            resources: {<<: *resources, type: object}
+            resources:    # null removes a default
+              type: object
+              additionalProperties: false
+              properties:
+                requests: &amounts
+                  type: object
+                  additionalProperties: {type: [string, number, "null"], pattern: '^[0-9]+(\.[0-9]+)?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$', minimum: 0}
+                limits: *amounts
             networkPolicy: {type: object, additionalProperties: false, properties: {ingress: {type: array}, egress: {type: array}}}
             podTemplate: {type: object, additionalProperties: false, properties: {metadata: {type: object}, spec: {type: object}}}

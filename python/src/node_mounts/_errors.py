@@ -219,7 +219,7 @@ _ARGUMENT_REMEDIES = {
     "size": 'Pass a size such as size="1.5Gi", or a number of bytes.',
     "default_mode": "Pass permission bits in octal, such as default_mode=0o440.",
     "read_only": "Omit read_only=. For a writable Git or Image, pass copy_on_write=True.",
-    "token_key": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the text of the key from `openssl genrsa`.",
+    "token_key": "Set $NODE_MOUNTS_TOKEN_KEY, or token_key=, to the entry `key` of the Secret sandbox-token-key.",
     "note": "Pass one line of at most 200 bytes, without control characters.",
     "url": "Pass an https or ssh URL without credentials. Put those into a Secret, and pass secret_name=.",
 }

@@ -26,13 +26,7 @@ class Secrets:
     async def set(self, name: str, data: Mapping[str, str | bytes], user: str, namespace: str | None) -> None:
         name = _object_name(name, user)
         namespace = namespace or self._namespace
-        # The admission policy in charts/node-mounts/templates/service-secrets.yaml allows exactly this metadata.
-        metadata = {
-            "name": name,
-            "labels": {"mounts.datalayer.io/mountable": "true"},
-            "annotations": {"mounts.datalayer.io/user": user, "mounts.datalayer.io/policy": self._policy},
-        }
-        body = {"apiVersion": "v1", "kind": "Secret", "type": "Opaque", "metadata": metadata, "data": _encode(data)}
+        body = self._manifest(name, user) | {"data": _encode(data)}
         races = Races()
         while True:
             with races.suppressed(), _explaining_refusal():
@@ -47,14 +41,26 @@ class Secrets:
         name = _object_name(name, user)
         namespace = namespace or self._namespace
         with unless_not_found(), _explaining_refusal():
+            # A deletion names no user, so admission could not tell "ada-ssh" + "-keys" from "ada" + "-ssh-keys".
+            body = self._manifest(name, user)
+            await self._api.request("CoreV1Api", "replace_namespaced_secret", name, namespace, body, dry_run="All")
             await self._api.request("CoreV1Api", "delete_namespaced_secret", name, namespace)
             return True
         warn_nothing_deleted(f"there is no Secret {namespace}/{name}", "Check the name, user= and namespace=.")
         return False
 
+    def _manifest(self, name: str, user: str) -> Json:
+        """The admission policy in the chart's service-secrets.yaml allows exactly this metadata."""
+        metadata = {
+            "name": name,
+            "labels": {"mounts.datalayer.io/mountable": "true"},
+            "annotations": {"mounts.datalayer.io/user": user, "mounts.datalayer.io/policy": self._policy},
+        }
+        return {"apiVersion": "v1", "kind": "Secret", "type": "Opaque", "metadata": metadata}
+
 
 def _object_name(name: str, user: str) -> str:
-    """A name without the variable could be another user's, and a deletion cannot tell."""
+    """A name without the variable could be that of another user, who could then store no keys."""
     if not isinstance(name, str) or "$(user)" not in name:
         raise invalid_argument("name", "the name must contain $(user)", remedy='Pass a name such as "$(user)-keys".')
     return expand_name(name, user)
