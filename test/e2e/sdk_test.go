@@ -38,7 +38,7 @@ func newSDKWorldWith(t *testing.T, configure func(*node.Options)) sdkWorld {
 	w.bucket.setSecret(t, w.world, w.bucket.server.Secret())
 	w.agentSandbox(t)
 	w.mustKubectl(t, "create", "namespace", "coding-agent")
-	w.install(t, append(w.bucket.values(), "services.coding-agent.images={"+rootRegistry+"/*}", "services.coding-agent.maxSize=4Gi")...)
+	w.install(t, append(w.bucket.values(), "profile=sandboxes", "services.coding-agent.images={"+rootRegistry+"/*}", "services.coding-agent.maxSize=4Gi")...)
 	w.offerGVisor(t)
 	w.createAdmin(t)
 	w.logInAsService(t)

@@ -13,8 +13,8 @@ sentence that ends with the fix.
 {{- end -}}
 {{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
-{{- include "node-mounts.checkHolders" . -}}
 {{- include "node-mounts.checkServices" . -}}
+{{- include "node-mounts.checkHolders" . -}}
 {{- include "node-mounts.checkPaths" . -}}
 {{- include "node-mounts.checkMemory" . -}}
 {{- include "node-mounts.checkBuckets" . -}}
