@@ -15,8 +15,8 @@ const productionPage = "docs/operations/production.md"
 
 // offlineVirtualenv gives pip the wheels of the test's Python image in place of PyPI.
 const offlineVirtualenv = `
-mkdir image; tar -C image -xf "$PYTHON_IMAGE"
-for blob in image/blobs/sha256/*; do tar -xf "$blob" ./wheels 2>/dev/null || true; done
+mkdir archive; tar -C archive -xf "$PYTHON_IMAGE"
+for blob in archive/blobs/sha256/*; do tar -xf "$blob" ./wheels 2>/dev/null || true; done
 python3 -m venv venv
 `
 
