@@ -158,6 +158,9 @@ func TestWakesAreMeasured(t *testing.T) {
 	w.prepareBenchmark(t)
 	w.measure(t, "assistants", "wake_times.py", &times)
 	calls := times.Calls
+	if least := slices.Min(calls.NewNode.Downloaded); least < times.Bytes/10 {
+		t.Fatalf("a wake downloaded only %d bytes, so its node was not new", least)
+	}
 	r.printf(`
 From the call until the first command's output, on two nodes. The sandbox has a key, and a workspace with
 [real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB, in MinIO at %d ms per request. Each of %d turns

@@ -73,7 +73,7 @@ def measure_resume(sandbox):
 
 def measure_workspace(name, verify):
     """The workspace is new, so the second node has nothing of it."""
-    mounts = [KEYS, Workspace(name, "app", size="512Mi")]
+    mounts = [KEYS, Workspace("app", name, size="512Mi")]
     sandbox = ours.create_sandbox(POOL, user=user.name, mounts=mounts)
     first_node = node_of(sandbox)
     install_packages(sandbox)
