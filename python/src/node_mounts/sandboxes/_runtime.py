@@ -37,13 +37,13 @@ from ._failures import (
 )
 from ._file_errors import check_length, with_file_errors
 from ._paths import FILES_ENDPOINT, FilesCall, check_path
+from ._process_input import communicate
 from ._report import REPORT_MARGIN, apply_report, monitor_environment
+from ._script import command_variables
 from ._sdk import ports_of, result_of
 from ._session import Session
 from ._token import token_of
 
-# A command travels in the environment, because quoting it could make it exceed the 128 KiB of an argument.
-COMMAND_VARIABLE = "NODE_MOUNTS_COMMAND"
 # `runtime start` sets this to its own path.
 PROGRAM_VARIABLE = "NODE_MOUNTS_SANDBOX"
 # How long a call for files waits for a Pod or a mount that is on its way.
@@ -116,13 +116,20 @@ class Runtime:
         await self.prepare(timeout)
 
     async def run(
-        self, command: str, timeout: float, command_timeout: float | None, env: Environment, flags: Sequence[str]
+        self,
+        command: str,
+        timeout: float,
+        command_timeout: float | None,
+        env: Environment,
+        flags: Sequence[str],
+        stdin: bytes | None = None,
     ) -> ExecutionResult:
         """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
         limit = command_timeout or timeout
         deadline_after(limit)  # refuses what is not a number
+        variables = command_variables(command, env or {})
         try:
-            result = await self.until_started(lambda: self._try(command, limit, env, flags), timeout)
+            result = await self.until_started(lambda: self._try(variables, limit, flags, stdin), timeout)
         except NodeMountsError as error:
             await self.session.name_takeover(error)
             raise
@@ -201,9 +208,10 @@ class Runtime:
         return plan
 
     async def start(self, command: str, timeout: float, env: Environment, flags: Sequence[str], **options: Any) -> Any:
+        variables = command_variables(command, env or {})
         await self.prepare(timeout)
-        script, env = self._wrap(command, env, flags, "not started")
-        return await result_of(self._executor().start(script, timeout, env=env, **options))
+        script = self._script(variables, flags, "not started")
+        return await result_of(self._executor().start(script, timeout, env=variables, **options))
 
     def _check_usable(self) -> None:
         if self._is_closed:
@@ -231,15 +239,21 @@ class Runtime:
                 await self.raise_if_interrupted(error, pod)
             raise
 
-    async def _try(self, command: str, limit: float, env: Environment, flags: Sequence[str]) -> ExecutionResult:
+    async def _try(
+        self, variables: dict[str, str], limit: float, flags: Sequence[str], stdin: bytes | None
+    ) -> ExecutionResult:
         """The sandbox ends the command at the limit. gRPC's deadline, at which all output is lost, comes later."""
         marker = secrets.token_hex(8)  # the command does not get it, so its output cannot pass for a refusal
         wait = min(limit / 2, MAX_PAUSE_WAIT)
-        script, env = self._wrap(command, env, [*flags, "--truncate", f"--wait={wait:f}s"], marker)
-        env |= monitor_environment(self.session.entries, limit)
+        script = self._script(variables, [*flags, "--truncate", f"--wait={wait:f}s"], marker)
+        env = variables | monitor_environment(self.session.entries, limit)
         pod = self._pod
         deadline = limit + REPORT_MARGIN
-        result: ExecutionResult = await result_of(self._executor().run(script, deadline, deadline, env=env))
+        if stdin is None:
+            result: ExecutionResult = await result_of(self._executor().run(script, deadline, deadline, env=env))
+        else:  # only a process that streams its output has an input
+            handle = await result_of(self._executor().start(script, deadline, env=env))
+            result = await communicate(handle, stdin, deadline, self.session.repeat)
         if result.timed_out:
             self._is_connected = False
             await raise_if_lost(self.session, pod, deadline)
@@ -349,15 +363,14 @@ class Runtime:
     def _executor(self) -> Any:
         return self._sdk._executor_class(self.connector, self._sdk.tracer, self._sdk.tracer_config.trace_service_name)
 
-    def _wrap(self, command: str, env: Environment, flags: Sequence[str], marker: str) -> tuple[str, dict[str, str]]:
-        """Returns the script for sandboxd's shell, and its environment. It prints `marker` if it refuses to run."""
-        env = env or {}
+    def _script(self, variables: dict[str, str], flags: Sequence[str], marker: str) -> str:
+        """Returns the script for sandboxd's shell, which prints `marker` if it refuses to run."""
         arguments = [f"--marker={marker}", f"--workdir={self.session.workdir() or ''}", *flags]
-        arguments += [f"--keep={variable}" for variable in env]
+        arguments += [f"--keep={variable}" for variable in variables]
         arguments += sorted(self.session.required)
         check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo {marker} >&2; exit 1; }}'
         run = f'exec "${PROGRAM_VARIABLE}" runtime run {shlex.join(arguments)}'
-        return f"{check}; {run}", env | {COMMAND_VARIABLE: command}
+        return f"{check}; {run}"
 
 
 class ContainerMonitor:
@@ -391,6 +404,16 @@ class ContainerMonitor:
         """Replaces the SDK's error if the process has lost its connection or its container."""
         await self._runtime.raise_if_interrupted(error, self._pod)
         await self.raise_if_lost()
+
+    async def send(self, call: Awaitable[None]) -> None:
+        """Awaits a call for the process, and names the cause if the process has lost its container."""
+        try:
+            await call
+        except (RuntimeError, TimeoutError) as error:
+            if isinstance(error, RuntimeError):
+                await self._runtime.raise_if_interrupted(error, self._pod)
+            await self.raise_if_lost()
+            raise
 
     async def raise_if_lost(self) -> None:
         if self._is_lost or await self._check():

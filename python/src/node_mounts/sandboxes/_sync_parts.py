@@ -20,6 +20,7 @@ from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
 from .._sync import run_blocking
 from ._file_errors import with_watch_errors
 from ._paths import ListingConnector, check_names_file
+from ._process_input import ProcessInput, input_bytes
 from ._runtime import Environment, Runtime, command_flags
 
 
@@ -83,6 +84,19 @@ class _Process(ProcessHandle):
         self._commands = commands  # which keeps the connection open
         self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
         self._monitor = commands._runtime.monitor_container()
+        self._input = ProcessInput(started)
+
+    def write(self, data: str | bytes, timeout: float = 60) -> None:
+        """Waits until the input is in the process's pipe or terminal. Raises `BrokenPipeError` after the exit."""
+        run_blocking(self._monitor.send(self._input.write(input_bytes("data", data), timeout)))
+
+    def close_stdin(self, timeout: float = 60) -> None:
+        """Ends the input of a process that has no terminal."""
+        run_blocking(self._monitor.send(self._input.close(timeout)))
+
+    def resize(self, size: PtySize, timeout: float = 60) -> None:
+        """Changes the size of the process's terminal."""
+        run_blocking(self._monitor.send(self._input.resize(size, timeout)))
 
     def events(self) -> Iterator[ProcessEvent]:
         stop_monitor = self._monitor.on_loss(self.close)
@@ -120,9 +134,11 @@ class Commands(CommandExecutor):
         env: Environment = None,
         cwd: str | None = None,
         run_as: str | int | None = None,
+        stdin: str | bytes | None = None,
     ) -> ExecutionResult:
         """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
-        return run_blocking(self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as)))
+        data = None if stdin is None else input_bytes("stdin", stdin)
+        return run_blocking(self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as), data))
 
     def start(
         self,
