@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -221,4 +222,32 @@ func TestACallForFilesGetsThePathsAndTheOwnerThatACommandWouldUse(t *testing.T) 
 		c.command("", nil, "--resolve="+path).exits(2, "outside the root's filesystem")
 	}
 	c.command(rootProgram+" runtime chown 7:8 srv && stat -c %u old keys keys/", nil, "--as-pod-user").exits(0, "7\n7\n0\n")
+}
+
+// The kernel is the model: a plan denies a call exactly if the same command fails.
+func TestACallForFilesIsDeniedWhereACommandWouldBe(t *testing.T) {
+	c := newRootContainer(t)
+	c.mount(rootfs.Config{User: "ada", WorkingDir: "/private/app"}, "private/app/old")
+	const layOut = `chmod 700 /private; rm -rf ./*; chown 7 .; mkdir own sticky system closed own/sub own/mixed; chmod 1777 sticky
+		touch own/file own/read-only own/sub/file own/mixed/secret sticky/file sticky/own system/file closed/file
+		chown 7 own own/* own/sub/file sticky/own; chown 0 own/mixed; chmod 444 own/read-only; chmod 600 own/mixed/secret; chmod 700 closed`
+	for operation, command := range map[string]string{
+		"stat": "stat %s", "read": "test -r %s", "write": "mkdir -p $(dirname %[1]s) && { test -d %[1]s || true >>%[1]s; }",
+		"delete": "rm -rf %s", "copy": "cp -r %s own/target", "move": "mv %s own/target",
+	} {
+		paths := strings.Fields("own/file own/read-only own/sub own/mixed/secret sticky/file sticky/own system/file closed/file")
+		paths = append(paths, map[string][]string{"write": {"own/a/b", "system/a/b"}, "copy": {"own/mixed"}, "delete": {"own/mixed"}}[operation]...)
+		for _, path := range paths {
+			c.command(layOut, nil, "--as-pod-user").exits(0, "")
+			args := []string{"--resolve=" + path}
+			if operation == "copy" || operation == "move" {
+				args = append(args, "--resolve=own/target")
+			}
+			plan, _ := c.command("", []string{"NODE_MOUNTS_FILES_OPERATION=" + operation}, args...).finish()
+			output, status := c.command(fmt.Sprintf(command, path), nil).finish()
+			if strings.Contains(plan, `"denied":"/private/app/`+path+`"`) != (status != 0) {
+				t.Errorf("%s %s: the plan is %s, but the command exits with %d: %s", operation, path, plan, status, output)
+			}
+		}
+	}
 }

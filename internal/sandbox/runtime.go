@@ -46,7 +46,8 @@ the keys of that moment. The chart's pools use these commands.`,
 			return cmdline.FlagError(cmd, errors.New("a command is required: init, start, run or pause"))
 		},
 	}
-	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o), newRuntimePause(o), newRuntimeChown(o), newRuntimeDiscard(o))
+	cmd.AddCommand(newRuntimeInit(o), newRuntimeStart(o), newRuntimeRun(o), newRuntimePause(o))
+	cmd.AddCommand(newRuntimeChown(o), newRuntimePack(o), newRuntimeUnpack(o), newRuntimeConnect(o), newRuntimeDiscard(o))
 	return cmd
 }
 

@@ -37,6 +37,8 @@ type filesPlan struct {
 	Chown []string `json:"chown,omitempty"`
 	// Mode is that of the regular file at the last path, in octal. Without it, sandboxd replaces any file with one of 0644.
 	Mode string `json:"mode,omitempty"`
+	// Denied is one of Paths that a command could not use in this way. The client must then not make the call.
+	Denied string `json:"denied,omitempty"`
 }
 
 // planInRoot is for a call whose workdir is the root. Relative paths start from dir.

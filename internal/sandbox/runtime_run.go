@@ -137,7 +137,7 @@ func (c runtimeCommand) run(ctx context.Context, script string) (err error) {
 		return err
 	}
 	if script == "" {
-		return c.printFilesPlan(c.files.planInWorkdir(dir, as))
+		return c.printFilesPlan(c.files.planInWorkdir, dir, as)
 	}
 	return c.exec(ctx, script, dir, as, status)
 }
@@ -157,17 +157,21 @@ func (c runtimeCommand) runInRoot(ctx context.Context, script, dir string, statu
 	case err != nil:
 		return err
 	case script == "" && c.workdir == rootfs.Target:
-		return c.printFilesPlan(c.files.planInRoot(r.workingDir(), as))
+		return c.printFilesPlan(c.files.planInRoot, r.workingDir(), as)
 	case script == "":
-		return c.printFilesPlan(c.files.planInWorkdir(dir, as))
+		return c.printFilesPlan(c.files.planInWorkdir, dir, as)
 	case c.workdir == rootfs.Target:
 		dir = r.startDir(c.stderr)
 	}
 	return c.exec(ctx, script, dir, as, status)
 }
 
-func (c runtimeCommand) printFilesPlan(plan filesPlan, err error) error {
+func (c runtimeCommand) printFilesPlan(makePlan func(string, account) (filesPlan, error), dir string, as account) error {
+	plan, err := makePlan(dir, as)
 	if err != nil {
+		return err
+	}
+	if plan.Denied, err = findDenied(os.Getenv(operationVariable), plan.Paths, dir, as); err != nil {
 		return err
 	}
 	return json.NewEncoder(c.stdout).Encode(plan)

@@ -55,11 +55,16 @@ func (p process) logs(want string) {
 // exits checks the exit status, and that the remaining output contains text.
 func (p process) exits(status int, text string) {
 	p.t.Helper()
-	out, _ := io.ReadAll(p.output)
-	_ = p.Wait() // the status is checked below
-	if got := p.ProcessState.ExitCode(); got != status || !strings.Contains(string(out), text) {
+	if out, got := p.finish(); got != status || !strings.Contains(out, text) {
 		p.t.Errorf("it exits with %d, want %d and %q:\n%s", got, status, text, out)
 	}
+}
+
+// finish returns the remaining output and the exit status.
+func (p process) finish() (string, int) {
+	out, _ := io.ReadAll(p.output)
+	_ = p.Wait() // the caller checks the status
+	return string(out), p.ProcessState.ExitCode()
 }
 
 func TestWaitReturnsOnceTheAgentHasPreparedTheVolume(t *testing.T) {

@@ -8,12 +8,14 @@ Install `node-mounts[sandboxes]` to use them.
 # running sandbox. _session manages the mounts and the sleep of one sandbox, _lease postpones the expiry of its claim,
 # _keys records which Secrets a wake may mount, and _runtime runs its commands. _rewind rewinds its workspaces, _root
 # checks its root, and _temporary deletes the workspaces that end with it. _upstream makes a patch after a pull.
+# _directories and _connection stream data through the processes of _tools.
 
 try:
     from ._async import AsyncSandbox, AsyncSandboxClient
+    from ._connection import AsyncConnection, Connection
     from ._sync import Sandbox, SandboxClient
 except ModuleNotFoundError as error:
     error.add_note("hint: install this package with its extra, as node-mounts[sandboxes].")
     raise
 
-__all__ = ["AsyncSandbox", "AsyncSandboxClient", "Sandbox", "SandboxClient"]
+__all__ = ["AsyncConnection", "AsyncSandbox", "AsyncSandboxClient", "Connection", "Sandbox", "SandboxClient"]

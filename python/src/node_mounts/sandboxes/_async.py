@@ -1,5 +1,5 @@
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, overload
+from typing import Any, cast, overload
 
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox as SdkSandbox
 from k8s_agent_sandbox.async_sandbox_client import AsyncSandboxClient as SdkClient
@@ -14,6 +14,7 @@ from .._workspaces import log_progress
 from ..aio import AsyncClient
 from ._async_parts import Commands, Connector, Files, Watcher
 from ._claims import END_TIMEOUT, Claims
+from ._connection import AsyncConnection, connect
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
 from ._sdk import default_connection
@@ -64,6 +65,18 @@ class AsyncSandbox(SdkSandbox):
         See `Sandbox.commands` for details.
         """
         return Commands(self, self._runtime)
+
+    @property
+    def files(self) -> Files | None:
+        """Reads and writes the files of the workdir, with the permissions of a command."""
+        return cast(Files | None, self._files)
+
+    async def connect(self, port: int, *, timeout: float = 60) -> AsyncConnection:
+        """Opens a TCP connection to a server in the sandbox, and wakes the sandbox if it sleeps.
+
+        See `Sandbox.connect` for details.
+        """
+        return await connect(self.commands, port, timeout)
 
     @property
     def workspaces(self) -> Mapping[str, str]:

@@ -19,6 +19,7 @@ from k8s_agent_sandbox.models import (
 )
 from k8s_agent_sandbox.watcher.async_file_watcher import AsyncFileWatcher
 
+from ._directories import MAX_DOWNLOAD_BYTES, LocalPath, download_dir, upload_dir
 from ._failures import is_closed_locally
 from ._file_errors import with_watch_errors
 from ._paths import ListingConnector, check_names_file
@@ -75,6 +76,26 @@ class Files(AsyncFilesystem):
             path, timeout
         )
         return entries
+
+    async def upload_dir(self, source: LocalPath, path: str = ".", timeout: float = 600) -> None:
+        """Copies the contents of a local directory into the directory `path`, which keeps its other files.
+
+        Each file appears whole or not at all. After a failure, some files may have arrived.
+        """
+        await upload_dir(self._commands(), source, path, timeout)
+
+    async def download_dir(
+        self, path: str, destination: LocalPath, timeout: float = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
+    ) -> None:
+        """Copies the directory `path` to a local one, which must be new or empty, and stays so after a failure.
+
+        Symlinks that could lead outside the directory are omitted with a `WorkspaceWarning`.
+        """
+        await download_dir(self._commands(), path, destination, max_bytes, timeout)
+
+    def _commands(self) -> "Commands":
+        connector: Any = self.connector
+        return Commands(self, connector._runtime)
 
 
 class Watcher(AsyncFileWatcher):
@@ -138,8 +159,9 @@ class _Process(AsyncProcessHandle):
 class Commands(AsyncCommandExecutor):
     """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
 
-    def __init__(self, sandbox: SdkSandbox, runtime: Runtime) -> None:
-        super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
+    def __init__(self, owner: SdkSandbox | Files, runtime: Runtime) -> None:
+        connector: Any = owner.connector
+        super().__init__(connector, owner.tracer, owner.trace_service_name)
         self._runtime = runtime
 
     async def run(

@@ -141,7 +141,7 @@ async def _until_reported(session: Session, pod_uid: str, delay: float) -> Probl
             return Problem("its Pod was deleted or evicted", "its workspaces continue in the next Pod")
         if loss := recent_loss(pod, delay):
             return loss
-        await session.sleep(POLL_INTERVAL / 2)
+        await session.transport.sleep(POLL_INTERVAL / 2)
     return None
 
 

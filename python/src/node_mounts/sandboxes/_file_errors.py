@@ -59,6 +59,7 @@ class SandboxNotADirectoryError(SandboxPathError, NotADirectoryError):
 
 
 _WRONG_TYPE = "Call files.read() for a file, and files.list() for a directory."
+_NO_PERMISSION = "files has the permissions of a command. Change the mode with a command, or use one with run_as=."
 _TOO_LONG = f"Pass a path of at most {MAX_PATH} bytes, with at most {MAX_NAME} in each name."
 
 # The class, the reason, what is wrong with the path, and the remedy unless it is that of the reason.
@@ -71,7 +72,7 @@ _ERRORS: dict[int, tuple[type[PathError], Reason, str, str | None]] = {
     ),
     errno.EEXIST: (SandboxFileExistsError, "FileExists", "exists already", None),
     errno.ENOTEMPTY: (SandboxFileError, "FileFailed", "is not empty", "To delete all its files, pass recursive=True."),
-    errno.EACCES: (SandboxPermissionError, "FileFailed", "is not accessible", "Change its mode with a command."),
+    errno.EACCES: (SandboxPermissionError, "FileFailed", "is not accessible", _NO_PERMISSION),
     errno.EROFS: (SandboxFileError, "FileFailed", "is in a read-only mount", "Pass a writable mount as workdir=."),
     errno.ENOSPC: (SandboxNoSpaceError, "NoSpace", "was not written, because its mount is full", FULL_REMEDY),
     errno.EISDIR: (SandboxIsADirectoryError, "Invalid", "is not a file", _WRONG_TYPE),
@@ -117,6 +118,16 @@ def _error(number: int, paths: Sequence[str], status: int | None = None, detail:
     if isinstance(error, _RefusalError):
         error.status_code = status
     return error
+
+
+def permission_error(path: str) -> PathError:
+    return _error(errno.EACCES, [path], HTTPStatus.FORBIDDEN)
+
+
+def transfer_error(path: str, message: str) -> PathError:
+    """Translates the failure of a directory's transfer. The message names the file, and ends as strerror(3) does."""
+    number = next((n for n in _ERRORS if message.endswith(os.strerror(n).lower())), errno.EIO)
+    return _error(number, [path], detail=message)
 
 
 def check_length(path: str) -> None:

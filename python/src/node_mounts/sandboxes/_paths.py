@@ -11,6 +11,9 @@ from .._errors import invalid_argument
 FILES_ENDPOINT = "v1/files/"
 # In a POST, one of these follows the path.
 COPY, MOVE = ":copy", ":move"
+# This tells internal/sandbox/runtime_access.go which permissions a call needs.
+OPERATION_VARIABLE = "NODE_MOUNTS_FILES_OPERATION"
+_OPERATIONS = {"HEAD": "stat", "GET": "read", "PUT": "write", "DELETE": "delete", COPY: "copy", MOVE: "move"}
 
 # The start of a path that a shell would expand. It spares real names such as "~$report.docx" and "$id.tsx".
 _EXPANSION = re.compile(r"~([a-z_][-\w]*)?/|~\Z|\$([A-Z_][A-Z0-9_]*|\{\w+\})(/|\Z)")
@@ -46,6 +49,7 @@ class FilesCall:
         if "destination" in self._query:
             self.paths.append(self._query["destination"])
         self.follows_symlink = method not in ("POST", "DELETE")
+        self.operation = _OPERATIONS.get(self._action or method, "")
         self._is_upload = method == "PUT"
         self.creates_files = method == "PUT" or self._action == COPY
 

@@ -2,8 +2,8 @@
 
 import asyncio
 import inspect
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import grpc
@@ -12,12 +12,15 @@ from k8s_agent_sandbox.models import ExecutionResult, PtySize
 from .._api import Repeated
 from .._errors import invalid_argument
 from ._failures import is_closed_locally
+from ._report import TIMED_OUT
 from ._sdk import result_of
 
 # A gRPC message may have 4 MiB.
 CHUNK_BYTES = 1 << 20
 # A terminal stores its size in 16 bits, and sandboxd would truncate a larger number.
 MAX_TERMINAL_SIZE = 65535
+
+Repeat = Callable[[float, Repeated], Callable[[], object]]  # that of the transport
 
 
 def input_bytes(argument: str, data: str | bytes) -> bytes:
@@ -61,11 +64,44 @@ class ProcessInput:
             raise RuntimeError(f"sandboxd {method} failed ({code}): {details}") from error
 
 
-async def communicate(
-    handle: Any, data: bytes, timeout: float, repeat: Callable[[float, Repeated], Callable[[], object]]
-) -> ExecutionResult:
-    """Returns what the SDK's `run` would for a process with this input. `repeat` is that of the transport."""
+async def each_event(handle: Any) -> AsyncIterator[Any]:
+    events = handle.events()
+    if inspect.isasyncgen(events):
+        async for event in events:
+            yield event
+    else:
+        for event in events:
+            yield event
+
+
+class OverdueError(Exception):
+    pass
+
+
+@contextmanager
+def closing_after(timeout: float, close: Callable[[], Any], repeat: Repeat) -> Iterator[None]:
+    """Closes a process at the timeout, because its stream has none. The block then raises OverdueError."""
     is_overdue = False
+
+    async def expire() -> bool:
+        nonlocal is_overdue
+        is_overdue = True
+        await result_of(close())
+        return False
+
+    stop = repeat(timeout, expire)
+    try:
+        yield
+    except (RuntimeError, OSError, asyncio.CancelledError) as error:
+        if is_overdue and (isinstance(error, OSError) or is_closed_locally(error)):
+            raise OverdueError from error
+        raise
+    finally:
+        stop()
+
+
+async def communicate(handle: Any, data: bytes, timeout: float, repeat: Repeat) -> ExecutionResult:
+    """Returns what the SDK's `run` would for a process with this input."""
 
     async def feed() -> bool:
         # A process need not read its input. After any failure it gets no end of file, so it cannot take a part for all.
@@ -75,24 +111,15 @@ async def communicate(
             await process_input.close(timeout)
         return False
 
-    async def expire() -> bool:
-        nonlocal is_overdue
-        is_overdue = True
-        await result_of(handle.close())
-        return False
-
     # The input is written in the background, because the process stops reading when its output is not read.
-    stops = [repeat(0, feed), repeat(timeout, expire)]
+    stop_feeding = repeat(0, feed)
     try:
-        stream = handle.events()
-        events: list[Any] = [event async for event in stream] if inspect.isasyncgen(stream) else list(stream)
-    except (RuntimeError, asyncio.CancelledError) as error:
-        if is_overdue and is_closed_locally(error):
-            return ExecutionResult(exit_code=124, timed_out=True)
-        raise
+        with closing_after(timeout, handle.close, repeat):
+            events = [event async for event in each_event(handle)]
+    except OverdueError:
+        return ExecutionResult(exit_code=TIMED_OUT, timed_out=True)
     finally:
-        for stop in stops:
-            stop()
+        stop_feeding()
         await result_of(handle.close())
 
     def text(name: str) -> str:

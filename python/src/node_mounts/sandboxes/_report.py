@@ -13,6 +13,8 @@ MONITOR_VARIABLE = "NODE_MOUNTS_MONITOR"
 REPORT_MARGIN = 5
 # The exit code of a command that has timed out, as in the SDK and timeout(1).
 TIMED_OUT = 124
+# About so much of a command's output is kept.
+MAX_OUTPUT_BYTES = 3840 << 10
 # Not every node can grow a mounted filesystem.
 FULL_REMEDY = "Delete some files. To enlarge a workspace, call suspend(), and create_sandbox() with a larger size=."
 
@@ -20,6 +22,13 @@ FULL_REMEDY = "Delete some files. To enlarge a workspace, call suspend(), and cr
 def monitor_environment(entries: Entries, timeout: float) -> dict[str, str]:
     copies = [target for target, entry in entries.items() if is_copy(entry)]
     return {MONITOR_VARIABLE: json.dumps({"timeoutSeconds": timeout, "copies": copies})}
+
+
+def is_truncated(result: ExecutionResult) -> bool:
+    """Reports whether the sandbox has omitted the middle of a command's output (internal/sandbox/runtime_output.go)."""
+    output = result.stdout + result.stderr
+    is_long = len(output.encode()) > MAX_OUTPUT_BYTES // 2  # so a short output may quote the notice
+    return is_long and " bytes omitted: redirect the output to a file" in output
 
 
 def apply_report(result: ExecutionResult, marker: str, sandbox: str, entries: Entries) -> ExecutionResult:

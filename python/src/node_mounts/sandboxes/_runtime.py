@@ -35,8 +35,8 @@ from ._failures import (
     warn_of_lost_copies,
     with_reasons,
 )
-from ._file_errors import check_length, with_file_errors
-from ._paths import FILES_ENDPOINT, FilesCall, check_path
+from ._file_errors import check_length, permission_error, with_file_errors
+from ._paths import FILES_ENDPOINT, OPERATION_VARIABLE, FilesCall, check_path
 from ._process_input import communicate
 from ._report import REPORT_MARGIN, apply_report, monitor_environment
 from ._script import command_variables
@@ -67,13 +67,13 @@ def command_flags(cwd: str | None, run_as: str | int | None) -> list[str]:
 
 
 def launcher_error(reason: Reason, stderr: str, target: str | None = None) -> NodeMountsError:
-    message, hint = _split_error(stderr)
+    message, hint = split_error(stderr)
     error = mount_error(reason, message, target)
     error.remedy = hint or error.remedy
     return error
 
 
-def _split_error(stderr: str) -> tuple[str, str]:
+def split_error(stderr: str) -> tuple[str, str]:
     """Returns the message and the hint that node-mounts-sandbox has printed."""
     message, _, hint = stderr.strip().removeprefix("error: ").partition("\nhint: ")
     return message, hint
@@ -154,7 +154,7 @@ class Runtime:
             except _NotStartedError as cause:
                 self._is_connected = False
                 await self._raise_if_futile(cause, deadline)
-            await self.session.sleep(interval)
+            await self.session.transport.sleep(interval)
             interval = min(2 * interval, RETRY_INTERVAL)
 
     async def run_tool(self, arguments: Sequence[str], timeout: float) -> ExecutionResult:
@@ -162,11 +162,13 @@ class Runtime:
         command = f'exec "${PROGRAM_VARIABLE}" {shlex.join(arguments)}'
         return await self.run(command, timeout, None, None, ["--as-pod-user"])
 
-    async def prepare(self, timeout: float = PREPARE_TIMEOUT, flags: Sequence[str] = ()) -> str:
+    async def prepare(
+        self, timeout: float = PREPARE_TIMEOUT, flags: Sequence[str] = (), env: Environment = None
+    ) -> str:
         """Confines sandboxd's files to the workdir, which any command does. Returns the output that `flags` ask for."""
-        result = await self.run("", timeout, None, None, flags)
+        result = await self.run("", timeout, None, env, flags)
         if flags and result.exit_code == USAGE_ERROR:
-            message, hint = _split_error(result.stderr)
+            message, hint = split_error(result.stderr)
             raise invalid_argument("path", message, remedy=hint)
         if result.exit_code != 0:
             raise launcher_error("WorkdirUnusable", result.stderr)
@@ -178,7 +180,7 @@ class Runtime:
             await self.prepare()
             return await self._request(method, endpoint, *args, **options)
         call = FilesCall(method, endpoint)
-        plan = await self._plan(call.paths, call.follows_symlink)
+        plan = await self._plan(call.paths, call.follows_symlink, call.operation)
         with with_file_errors(call.paths):
             response = await self._request(
                 method, call.endpoint_with(plan["paths"], plan.get("mode")), *args, **options
@@ -196,15 +198,17 @@ class Runtime:
 
     async def resolve(self, path: str) -> str:
         """Returns the path by which sandboxd finds what this path means to a command."""
-        return str((await self._plan([path], follows_symlink=True))["paths"][0])
+        return str((await self._plan([path], True, "stat"))["paths"][0])
 
-    async def _plan(self, paths: Sequence[str], follows_symlink: bool) -> Json:
+    async def _plan(self, paths: Sequence[str], follows_symlink: bool, operation: str) -> Json:
         """Prepares for a call for files, and returns a filesPlan of internal/sandbox."""
         for path in paths:
             check_path(path)
             check_length(path)
         flags = [f"--no-follow={not follows_symlink}", *(f"--resolve={path}" for path in paths)]
-        plan: Json = json.loads(await self.prepare(flags=flags))
+        plan: Json = json.loads(await self.prepare(flags=flags, env={OPERATION_VARIABLE: operation}))
+        if "denied" in plan:
+            raise permission_error(paths[plan["paths"].index(plan["denied"])])
         return plan
 
     async def start(self, command: str, timeout: float, env: Environment, flags: Sequence[str], **options: Any) -> Any:
@@ -253,7 +257,7 @@ class Runtime:
             result: ExecutionResult = await result_of(self._executor().run(script, deadline, deadline, env=env))
         else:  # only a process that streams its output has an input
             handle = await result_of(self._executor().start(script, deadline, env=env))
-            result = await communicate(handle, stdin, deadline, self.session.repeat)
+            result = await communicate(handle, stdin, deadline, self.session.transport.repeat)
         if result.timed_out:
             self._is_connected = False
             await raise_if_lost(self.session, pod, deadline)
@@ -394,7 +398,7 @@ class ContainerMonitor:
                 await result_of(close())
             return not self._is_lost
 
-        return self._runtime.session.repeat(LOSS_CHECK_INTERVAL, close_if_lost)
+        return self._runtime.session.transport.repeat(LOSS_CHECK_INTERVAL, close_if_lost)
 
     async def check_exit(self, exit_code: int | None) -> None:
         """Raises CommandInterrupted if the end of its Pod has ended the process."""

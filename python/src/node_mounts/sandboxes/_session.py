@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from .._api import CLAIMS, WORKSPACES, Api, Repeated, unless_not_found
+from .._api import CLAIMS, WORKSPACES, Api, Transport, unless_not_found
 from .._bindings import Binding, Entries, without_template
 from .._checkpoints import find_checkpoint
 from .._errors import MountError, NodeMountsError, api_error, invalid_argument, mount_error, warn
@@ -281,11 +281,9 @@ class Session:
         names = map(self.names.to_object, self.workspaces().values())
         await name_takeover(self._call(0).api, error, self.claim.namespace, names)
 
-    async def sleep(self, seconds: float) -> None:
-        await self._call(seconds).api.transport.sleep(seconds)
-
-    def repeat(self, seconds: float, work: Repeated) -> Callable[[], object]:
-        return self._call(0).api.transport.repeat(seconds, work)
+    @property
+    def transport(self) -> Transport:
+        return self._call(0).api.transport
 
     async def mount(self, mounts: Sequence[Mount], timeout: float) -> None:
         await self.add_mounts(mounts, timeout)

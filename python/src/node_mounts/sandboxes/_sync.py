@@ -1,5 +1,5 @@
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, overload
+from typing import Any, cast, overload
 
 from k8s_agent_sandbox.commands.command_executor import CommandExecutor
 from k8s_agent_sandbox.models import (
@@ -13,6 +13,7 @@ from .._sync import Client, run_blocking
 from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ._claims import END_TIMEOUT, Claims
+from ._connection import Connection, connect
 from ._request import DEFAULT_LIFETIME
 from ._root import check_root
 from ._sdk import default_connection
@@ -74,6 +75,18 @@ class Sandbox(SdkSandbox):
         With `command_timeout` in its place, `run` returns that output in a result whose `timed_out` is true.
         """
         return Commands(self, self._runtime)
+
+    @property
+    def files(self) -> Files | None:
+        """Reads and writes the files of the workdir, with the permissions of a command."""
+        return cast(Files | None, self._files)
+
+    def connect(self, port: int, *, timeout: float = 60) -> Connection:
+        """Opens a TCP connection to a server in the sandbox, and wakes the sandbox if it sleeps.
+
+        The server may listen only on loopback. Raises `ConnectionRefusedError` if no server has the port.
+        """
+        return Connection(run_blocking(connect(self.commands, port, timeout)))
 
     @property
     def workspaces(self) -> Mapping[str, str]:

@@ -18,6 +18,7 @@ from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
 
 from .._sync import run_blocking
+from ._directories import MAX_DOWNLOAD_BYTES, LocalPath, download_dir, upload_dir
 from ._file_errors import with_watch_errors
 from ._paths import ListingConnector, check_names_file
 from ._process_input import ProcessInput, input_bytes
@@ -65,6 +66,26 @@ class Files(Filesystem):
         """Lists a directory."""
         connector: Any = ListingConnector(self.connector, path)
         return Filesystem(connector, self.tracer, self.trace_service_name).list(path, timeout)
+
+    def upload_dir(self, source: LocalPath, path: str = ".", timeout: float = 600) -> None:
+        """Copies the contents of a local directory into the directory `path`, which keeps its other files.
+
+        Each file appears whole or not at all. After a failure, some files may have arrived.
+        """
+        run_blocking(upload_dir(self._commands(), source, path, timeout))
+
+    def download_dir(
+        self, path: str, destination: LocalPath, timeout: float = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
+    ) -> None:
+        """Copies the directory `path` to a local one, which must be new or empty, and stays so after a failure.
+
+        Symlinks that could lead outside the directory are omitted with a `WorkspaceWarning`.
+        """
+        run_blocking(download_dir(self._commands(), path, destination, max_bytes, timeout))
+
+    def _commands(self) -> "Commands":
+        connector: Any = self.connector
+        return Commands(self, connector._runtime)
 
 
 class Watcher(FileWatcher):
@@ -121,8 +142,9 @@ class _Process(ProcessHandle):
 class Commands(CommandExecutor):
     """Runs commands in the sandbox's working directory, and wakes the sandbox if it sleeps."""
 
-    def __init__(self, sandbox: SdkSandbox, runtime: Runtime) -> None:
-        super().__init__(sandbox.connector, sandbox.tracer, sandbox.trace_service_name)
+    def __init__(self, owner: SdkSandbox | Files, runtime: Runtime) -> None:
+        connector: Any = owner.connector
+        super().__init__(connector, owner.tracer, owner.trace_service_name)
         self._runtime = runtime
 
     def run(

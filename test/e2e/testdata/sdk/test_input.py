@@ -1,14 +1,15 @@
-"""Gives commands their input and a terminal, with both clients."""
+"""Streams data to and from a sandbox, with both clients: input, a terminal, directories and a connection."""
 
 import asyncio
 import hashlib
 import inspect
+import os
 import random
 
 import pytest
 from k8s_agent_sandbox.models import PtySize
 from lab import OPTIONS, POOL
-from node_mounts import CommandTimeoutError, InvalidArgumentError
+from node_mounts import CommandTimeoutError, InvalidArgumentError, WaitTimeoutError, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
 
@@ -74,20 +75,75 @@ async def check_terminal(commands):
     assert await screen.until(None) == 7
 
 
-async def check_all(sandboxes, user):
+def tree(top):
+    def content(path):
+        return os.readlink(path) if path.is_symlink() else path.is_dir() or (path.read_bytes(), path.stat().st_mode)
+
+    return {path.relative_to(top): content(path) for path in top.rglob("*")}
+
+
+async def check_directories(sandbox, local):
+    files, source = sandbox.files, local / "source"
+    (source / "empty").mkdir(parents=True)
+    (source / "link").symlink_to("large")
+    (source / "large").write_bytes(random.Random(2).randbytes(5 << 20))
+    for name in ("-n", "a\nb", "é" * 120, os.fsdecode(b"\xff")):
+        (source / name).write_text(ascii(name))
+    (source / "-n").chmod(0o755)
+    await result(files.upload_dir(source, "a b/c"))
+    await result(files.download_dir("a b/c", local / "copy"))
+    assert tree(local / "copy") == tree(source)
+
+    await result(sandbox.commands.run("cd 'a b'; mkfifo fifo; ln -s /home/keys keys; chmod 444 c/large"))
+    with pytest.warns(WorkspaceWarning, match="'keys'"):
+        await result(files.download_dir("a b", local / "more"))
+    assert os.listdir(local / "more") == ["c"]
+    for error, call in (
+        (PermissionError, lambda: files.upload_dir(source, "a b/c")),
+        (PermissionError, lambda: files.write("a b/c/large", "")),
+        (NotADirectoryError, lambda: files.upload_dir(source, "a b/c/large")),
+        (FileNotFoundError, lambda: files.upload_dir(local / "missing")),
+        (FileNotFoundError, lambda: files.download_dir("missing", local / "failed")),
+        (NotADirectoryError, lambda: files.download_dir("a b/fifo", local / "failed")),
+        (InvalidArgumentError, lambda: files.download_dir("a b/keys", local / "failed")),
+        (InvalidArgumentError, lambda: files.download_dir(".", local / "failed", max_bytes=1 << 20)),
+        (WaitTimeoutError, lambda: files.download_dir(".", local / "failed", timeout=0.001)),
+        (FileExistsError, lambda: files.download_dir("a b", source)),
+    ):
+        with pytest.raises(error):
+            await result(call())
+    assert sorted(os.listdir(local)) == ["copy", "more", "source"]
+
+
+async def check_connection(sandbox):
+    with pytest.raises(ConnectionRefusedError):
+        await result(sandbox.connect(3000))
+    await result(sandbox.commands.run("seq 500000 >numbers; httpd -p 127.0.0.1:3000"))
+    connection = await result(sandbox.connect(3000))
+    await result(connection.write(b"GET /numbers HTTP/1.0\r\n\r\n"))
+    response = b""
+    while data := await result(connection.read()):
+        response += data
+    await result(connection.close())
+    assert response.partition(b"\r\n\r\n")[2] == b"".join(b"%d\n" % n for n in range(1, 500001))
+
+
+async def check_all(sandboxes, user, local):
     sandbox = await result(sandboxes.create_sandbox(POOL, **user.call))
     for check in (check_input, check_pipe, check_terminal):
         await check(sandbox.commands)
+    await check_directories(sandbox, local)
+    await check_connection(sandbox)
 
 
-def test_blocking_commands_take_input(ada):
+def test_blocking_commands_take_input(ada, tmp_path):
     with SandboxClient(**OPTIONS) as sandboxes:
-        asyncio.run(check_all(sandboxes, ada))
+        asyncio.run(check_all(sandboxes, ada, tmp_path))
 
 
-def test_asyncio_commands_take_input(ada):
+def test_asyncio_commands_take_input(ada, tmp_path):
     async def main():
         async with AsyncSandboxClient(**OPTIONS) as sandboxes:
-            await check_all(sandboxes, ada)
+            await check_all(sandboxes, ada, tmp_path)
 
     asyncio.run(main())

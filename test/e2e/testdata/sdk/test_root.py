@@ -109,7 +109,7 @@ def test_a_rewind_ends_the_processes_of_the_root(ada):
     asyncio.run(main())
 
 
-def test_commands_and_files_belong_to_the_images_user(sandboxes, ada):
+def test_commands_and_files_belong_to_the_images_user(sandboxes, ada, tmp_path):
     sandbox = create(sandboxes, ada, KEYS, Root(image=image("models"), size="64Mi"))
     assert output(sandbox, "echo $PWD $HOME $API_KEY $(id -G) >/dev/stdout") == f"/ /var/db {ada.key} 70 50"
     assert output(sandbox, "echo $HOME $(id -u)", run_as="root") == "/root 0"
@@ -118,6 +118,15 @@ def test_commands_and_files_belong_to_the_images_user(sandboxes, ada):
 
     sandbox.files.write("/models/new/file", "new")
     sandbox.files.write("/models/new/file", "replaced")
+    with pytest.raises(PermissionError):
+        sandbox.files.write("/models/weights", "43")
+    with pytest.raises(PermissionError):
+        sandbox.files.delete("/srv/app", recursive=True)
+    output(sandbox, "chmod 666 /models/weights", run_as="root")
     sandbox.files.write("/models/weights", "43")
+    sandbox.files.download_dir("/srv", tmp_path)
+    sandbox.files.upload_dir(tmp_path, "/models/uploaded")
+    with pytest.raises(PermissionError, match="app/VERSION"):
+        sandbox.files.upload_dir(tmp_path, "/srv")
     sandbox.files.copy("/srv", "/models/copy")
-    assert output(sandbox, "echo $(stat -c %u new new/file copy/app/VERSION weights)", cwd="/models") == "70 70 70 0"
+    assert output(sandbox, "echo $(stat -c %u new new/file */app/VERSION weights)", cwd="/models") == "70 70 70 70 0"

@@ -1,0 +1,246 @@
+package sandbox
+
+import (
+	"archive/tar"
+	"bufio"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+)
+
+// This file transfers a directory as a tar stream, with the permissions of a command, and in an image without tar. Like
+// sandboxd, it reaches only the workdir. node_mounts/sandboxes/_directories.py is the other side.
+
+const archiveBufferBytes = 1 << 20
+
+func newRuntimePack(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:              "pack PATH",
+		Short:            "Write a directory of sandboxd's workdir to stdout, as a tar",
+		Hidden:           true, // only the client needs it
+		Args:             cobra.ExactArgs(1),
+		PersistentPreRun: o.runAsTool,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			dir, err := openInWorkdir(args[0], false)
+			if err != nil {
+				return err
+			}
+			defer dir.Close()
+			return pack(cmd.OutOrStdout(), dir)
+		},
+	}
+}
+
+func newRuntimeUnpack(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:              "unpack PATH",
+		Short:            "Add the files of the tar on stdin to a directory of sandboxd's workdir",
+		Hidden:           true, // only the client needs it
+		Args:             cobra.ExactArgs(1),
+		PersistentPreRun: o.runAsTool,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			dir, err := openInWorkdir(args[0], true)
+			if err != nil {
+				return err
+			}
+			defer dir.Close()
+			return unpack(dir, cmd.InOrStdin())
+		},
+	}
+}
+
+// openInWorkdir opens the directory at a path of a filesPlan.
+func openInWorkdir(path string, create bool) (*os.Root, error) {
+	top, err := filepath.EvalSymlinks(filepath.Join(os.Getenv(stateDirVariable), filesLinkName))
+	if err != nil {
+		return nil, err
+	}
+	workdir, err := os.OpenRoot(top)
+	if err != nil {
+		return nil, err
+	}
+	defer workdir.Close()
+	name := filepath.Join(".", strings.TrimPrefix(path+"/", top+"/")) // a path in a root has no such prefix
+	if info, err := workdir.Stat(name); err == nil && !info.IsDir() { // opening a FIFO would block
+		return nil, &fs.PathError{Op: "open", Path: path, Err: syscall.ENOTDIR}
+	}
+	if create {
+		if err := workdir.MkdirAll(name, 0o777); err != nil {
+			return nil, err
+		}
+	}
+	return workdir.OpenRoot(name)
+}
+
+// pack omits sockets, FIFOs and devices, and the files that vanish meanwhile.
+func pack(to io.Writer, dir *os.Root) error {
+	buffered := bufio.NewWriterSize(to, archiveBufferBytes)
+	archive := tar.NewWriter(buffered)
+	if err := packChildren(archive, dir, ""); err != nil {
+		return err
+	}
+	return errors.Join(archive.Close(), buffered.Flush())
+}
+
+// packChildren does not use fs.WalkDir, which refuses the names that are not UTF-8.
+func packChildren(archive *tar.Writer, dir *os.Root, prefix string) error {
+	listing, err := dir.Open(".")
+	if err != nil {
+		return err
+	}
+	names, err := listing.Readdirnames(0)
+	if err := errors.Join(err, listing.Close()); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := packEntry(archive, dir, name, prefix+name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+func packEntry(archive *tar.Writer, dir *os.Root, name, path string) error {
+	info, err := dir.Lstat(name)
+	if err != nil {
+		return inArchive(path, err)
+	}
+	header := &tar.Header{Name: path, Mode: int64(info.Mode().Perm())}
+	switch info.Mode().Type() {
+	case fs.ModeDir:
+		child, err := dir.OpenRoot(name)
+		if err != nil {
+			return inArchive(path, err)
+		}
+		defer child.Close()
+		header.Typeflag = tar.TypeDir
+		if err := archive.WriteHeader(header); err != nil {
+			return err
+		}
+		return packChildren(archive, child, path+"/")
+	case fs.ModeSymlink:
+		header.Typeflag = tar.TypeSymlink
+		if header.Linkname, err = dir.Readlink(name); err != nil {
+			return inArchive(path, err)
+		}
+		return archive.WriteHeader(header)
+	case 0:
+		return inArchive(path, packFile(archive, dir, name, header))
+	}
+	return nil
+}
+
+func packFile(archive *tar.Writer, dir *os.Root, name string, header *tar.Header) error {
+	file, err := dir.Open(name)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	info, err := file.Stat() // a command may have replaced the file
+	if err != nil {
+		return err
+	}
+	header.Size = info.Size()
+	if err := archive.WriteHeader(header); err != nil {
+		return err
+	}
+	_, err = io.CopyN(archive, file, header.Size)
+	if errors.Is(err, io.EOF) {
+		return errors.New("a command truncated the file while it was read")
+	}
+	return err
+}
+
+// inArchive names the entry at which an error occurred. The error's own path is relative to some directory.
+func inArchive(path string, err error) error {
+	if err == nil {
+		return nil
+	}
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = errno
+	}
+	return fmt.Errorf("%q: %w", path, err)
+}
+
+// unpack keeps the directory's other files. Each file appears whole or not at all.
+func unpack(dir *os.Root, from io.Reader) error {
+	archive := tar.NewReader(bufio.NewReaderSize(from, archiveBufferBytes))
+	for {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("read the archive: %w", err)
+		}
+		if err := unpackEntry(dir, header, archive); err != nil {
+			return inArchive(header.Name, err)
+		}
+	}
+}
+
+func unpackEntry(dir *os.Root, header *tar.Header, content io.Reader) error {
+	path, mode := filepath.Clean(header.Name), header.FileInfo().Mode().Perm()
+	if header.Typeflag == tar.TypeDir {
+		return dir.MkdirAll(path, mode|0o700) // its files follow
+	}
+	parent, err := dir.OpenRoot(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+	name := filepath.Base(path)
+	if err := checkReplaceable(parent, name); err != nil {
+		return err
+	}
+	temp := ".upload-" + rand.Text()
+	switch header.Typeflag {
+	case tar.TypeReg:
+		err = createFile(parent, temp, mode, content)
+	case tar.TypeSymlink:
+		err = parent.Symlink(header.Linkname, temp)
+	default:
+		return errors.New("this is no file, directory or symlink")
+	}
+	if err == nil {
+		err = parent.Rename(temp, name)
+	}
+	if err != nil {
+		_ = parent.Remove(temp) // it may not exist
+	}
+	return err
+}
+
+// checkReplaceable refuses what `cp` would not overwrite.
+func checkReplaceable(dir *os.Root, name string) error {
+	info, err := dir.Lstat(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case info.IsDir():
+		return syscall.EISDIR
+	case info.Mode().IsRegular():
+		return unix.Access(filepath.Join(dir.Name(), name), unix.W_OK)
+	}
+	return nil
+}
+
+func createFile(dir *os.Root, name string, mode fs.FileMode, content io.Reader) error {
+	file, err := dir.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(file, content)
+	return errors.Join(err, file.Close())
+}

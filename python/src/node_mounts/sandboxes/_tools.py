@@ -1,0 +1,50 @@
+"""Starts a command of node-mounts-sandbox that streams data, through either kind of `Commands`."""
+
+import shlex
+from typing import Any
+
+from ._process_input import each_event
+from ._runtime import PROGRAM_VARIABLE, split_error
+from ._sdk import result_of
+
+# A tool's errors are one line, but code in the sandbox can write there too.
+MAX_ERROR_BYTES = 8 << 10
+
+
+class ToolError(Exception):
+    """The tool has exited with this message."""
+
+
+class Tool:
+    """A process that runs as a command does. It has no directory in the workdir, which would prevent a rewind."""
+
+    def __init__(self, process: Any) -> None:
+        self._process = process
+        self._events = each_event(process)
+        self._stderr = b""
+
+    @classmethod
+    async def start(cls, commands: Any, timeout: float, *arguments: str) -> "Tool":
+        command = f'exec "${PROGRAM_VARIABLE}" runtime {shlex.join(arguments)}'
+        return cls(await result_of(commands.start(command, timeout, cwd="/")))
+
+    async def read(self) -> bytes:
+        """Returns the next output, or b"" after a successful exit."""
+        async for event in self._events:
+            if event.type == "stdout" and event.data:
+                return bytes(event.data)
+            if event.type == "stderr":
+                self._stderr = (self._stderr + event.data)[:MAX_ERROR_BYTES]
+            elif event.type == "exit" and event.exit_code != 0:
+                message, _ = split_error(self._stderr.decode(errors="replace"))
+                raise ToolError(message or f"its process has exited with {event.exit_code}")
+        return b""
+
+    async def write(self, data: bytes, timeout: float) -> None:
+        await result_of(self._process.write(data, timeout))
+
+    async def close_stdin(self, timeout: float) -> None:
+        await result_of(self._process.close_stdin(timeout))
+
+    async def close(self) -> None:
+        await result_of(self._process.close())
