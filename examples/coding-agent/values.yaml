@@ -6,4 +6,4 @@ services:
       assistants:
         image: python:3.11        # yours; it needs /bin/sh
         replicas: 3
-        reserve: 600Mi            # disk space for each warm Pod: enough for the example's workspace of 256Mi
+        reserve: 900Mi            # disk space for each warm Pod: enough for the examples' workspaces of 256Mi and 128Mi

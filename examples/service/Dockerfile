@@ -1,7 +1,8 @@
 # docs/guides/service.md builds this from the directories python and examples/service.
 FROM python:3.11
 COPY python /tmp/python
-RUN pip install --no-cache-dir --constraint /tmp/python/requirements-test.txt '/tmp/python[sandboxes]' fastapi uvicorn
+RUN pip install --no-cache-dir --constraint /tmp/python/requirements-test.txt '/tmp/python[sandboxes]' \
+    fastapi pyte uvicorn websockets
 COPY --chown=1000 examples/service /srv
 WORKDIR /srv
 USER 1000

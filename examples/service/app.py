@@ -4,30 +4,34 @@ It keeps no state, so any replica serves any request: a conversation is a worksp
 """
 
 import asyncio
+import codecs
 import io
+import json
 import os
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import PurePath
 from typing import Annotated, Any
 
-from fastapi import Body, Depends, FastAPI, Header, Path, Request, Response
+import preview
+import terminal
+from conversation import PREFIX, home_of, open_sandbox, sandboxes, store
+from fastapi import Body, Depends, FastAPI, Path, Query, Request, Response, WebSocket
 from fastapi.middleware.trustedhost import TrustedHostMiddleware
-from fastapi.responses import JSONResponse
+from fastapi.responses import JSONResponse, StreamingResponse
 from fastapi.staticfiles import StaticFiles
 
-from node_mounts import Checkpoint, CheckpointNotFoundError, NodeMountsError, Rewound, Secret, Workspace
-from node_mounts.aio import AsyncClient
-from node_mounts.sandboxes import AsyncSandbox, AsyncSandboxClient
+from node_mounts import Checkpoint, CheckpointNotFoundError, NodeMountsError, Rewound
+from node_mounts.sandboxes import AsyncSandbox
 
-POOL = os.environ.get("POOL", "assistants")
-LABELS = {"service-version": os.environ.get("VERSION", "dev")}
-IDLE_TIMEOUT = int(os.environ.get("IDLE_TIMEOUT", "300"))
+GIT_URL = os.environ.get("GIT_URL") or None  # the repository from which each conversation starts
 COMMAND_TIMEOUT = 300  # a command that exceeds it fails like any other, so its turn still gets a checkpoint
 MAX_SHOWN = 100_000  # a sandbox chooses the length of its output and its diffs
-PREFIX = "chat-"  # distinguishes conversations from the user's other workspaces
-CONTENT_POLICY = "default-src 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+CONTENT_POLICY = (
+    f"default-src 'self'; frame-src {preview.ORIGIN}; base-uri 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'"
+)
 STATUS_CODES = {
     "Invalid": 400,
     "PolicyDenied": 403,
@@ -36,13 +40,12 @@ STATUS_CODES = {
     "ParentChanged": 409,
 }
 
-sandboxes = AsyncSandboxClient(policy="coding-agent", namespace="datalayer-runtimes", idle_timeout=IDLE_TIMEOUT)
-store = AsyncClient(policy="coding-agent", namespace="datalayer-runtimes")  # its calls wake no sandbox
+running_turns: set[asyncio.Task[None]] = set()
 
 
-async def authenticate(x_user: Annotated[str, Header(min_length=1)]) -> str:
+async def authenticate(user: Annotated[str, Query(min_length=1)]) -> str:
     """AUTHENTICATION BELONGS HERE: verify a session or a token. As it is, a caller can claim to be any user."""
-    return x_user
+    return user
 
 
 User = Annotated[str, Depends(authenticate)]
@@ -55,7 +58,9 @@ Json = dict[str, Any]
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
     async with sandboxes, store:  # sandboxes with an idle timeout outlive their client
-        yield
+        with closing(await asyncio.start_server(preview.serve, "127.0.0.1", preview.PORT)):
+            yield
+        await asyncio.gather(*running_turns, return_exceptions=True)
 
 
 app = FastAPI(lifespan=lifespan, openapi_url=None)
@@ -64,7 +69,7 @@ app.add_middleware(TrustedHostMiddleware, allowed_hosts=["localhost", "127.0.0.1
 
 @app.middleware("http")
 async def refuse_other_sites(request: Request, call_next: Callable[[Request], Awaitable[Response]]) -> Response:
-    """Any site that the user visits can make their browser send requests to localhost."""
+    """A preview, or any site that the user visits, can make their browser send requests to localhost."""
     is_from_other_site = request.headers.get("Sec-Fetch-Site") in ("cross-site", "same-site")
     if is_from_other_site and request.url.path != "/":
         return Response("Requests from other sites are refused.", 403)
@@ -75,14 +80,11 @@ async def refuse_other_sites(request: Request, call_next: Callable[[Request], Aw
 
 @app.exception_handler(NodeMountsError)
 async def report_error(_: Request, error: NodeMountsError) -> Response:
-    problem = {"reason": error.reason, "message": error.message, "remedy": error.remedy}
-    return JSONResponse(problem, STATUS_CODES.get(error.reason, 500))
+    return JSONResponse(describe_error(error), STATUS_CODES.get(error.reason, 500))
 
 
-async def open_sandbox(user: str, name: str, **base: Any) -> AsyncSandbox:
-    """Joins the conversation's sandbox, or wakes it. Only a call with a base creates the workspace."""
-    mounts = [Secret("keys", "$(user)-keys", optional=True), Workspace("app", name, **base)]
-    return await sandboxes.create_sandbox(POOL, user=user, mounts=mounts, labels=LABELS)
+def describe_error(error: NodeMountsError) -> Json:
+    return {"reason": error.reason, "message": error.message, "remedy": error.remedy}
 
 
 async def start_conversation(user: str, note: str, **base: Any) -> str:
@@ -94,7 +96,7 @@ async def start_conversation(user: str, note: str, **base: Any) -> str:
 
 @app.post("/conversations")
 async def create(user: User) -> str:
-    return await start_conversation(user, "New conversation", size="256Mi")  # add git=URL to start from a repository
+    return await start_conversation(user, "New conversation", home={"size": "128Mi"}, git=GIT_URL, size="256Mi")
 
 
 @app.get("/conversations")
@@ -106,22 +108,71 @@ async def conversations(user: User) -> list[Json]:
 
 @app.delete("/conversations/{name}")
 async def delete(user: User, name: Name) -> None:
-    conversation = await store.workspace(name, user=user)
-    for workspace in (*conversation.forks, name):
-        await store.delete_workspace(workspace, force=True, user=user)  # even in the middle of a turn
+    await store.workspace(name, user=user)  # raises unless the conversation exists
+    parents = (name, home_of(name))
+    found = [w for w in await store.workspaces(user=user) if w.name in parents or w.parent in parents]
+    for workspace in sorted(found, key=lambda w: w.name in parents):  # the forks first
+        await store.delete_workspace(workspace.name, force=True, user=user)  # even in the middle of a turn
 
 
 @app.post("/conversations/{name}/turns")
-async def turn(user: User, name: Name, command: Command) -> Json:
+async def turn(user: User, name: Name, command: Command) -> Response:
+    """Streams lines of JSON: the output as it comes, and last the result or an error."""
     sandbox = await open_sandbox(user, name)
-    result = await sandbox.commands.run(command, command_timeout=COMMAND_TIMEOUT)  # YOUR CODING AGENT BELONGS HERE
-    saved = await sandbox.checkpoint(as_note(command))
-    return {
-        "checkpoint": saved.number,
-        "exit_code": result.exit_code,
-        "output": (result.stdout + result.stderr)[-MAX_SHOWN:],
-        "instance": await sandbox.instance_id(),  # changes when the processes of earlier turns are gone
-    }
+    messages: asyncio.Queue[Json] = asyncio.Queue()
+    # The turn continues, and is saved, even if the page is closed.
+    running_turns.add(task := asyncio.create_task(run_turn(sandbox, command, messages.put_nowait)))
+    task.add_done_callback(running_turns.discard)
+    task.add_done_callback(lambda _: messages.put_nowait({}))
+
+    async def lines() -> AsyncIterator[str]:
+        while message := await messages.get():
+            yield json.dumps(message) + "\n"
+        await task
+
+    return StreamingResponse(lines(), media_type="application/x-ndjson")
+
+
+async def run_turn(sandbox: AsyncSandbox, command: str, send: Callable[[Json], None]) -> None:
+    try:
+        exit_code = await run_command(sandbox, command, send)  # YOUR CODING AGENT BELONGS HERE
+        saved = await sandbox.checkpoint(as_note(command))
+        # The instance changes when the processes of earlier turns are gone.
+        send({"checkpoint": saved.number, "exit_code": exit_code, "instance": await sandbox.instance_id()})
+    except NodeMountsError as error:
+        send(describe_error(error))
+
+
+async def run_command(sandbox: AsyncSandbox, command: str, send: Callable[[Json], None]) -> int:
+    decoder, shown = codecs.getincrementaldecoder("utf-8")("replace"), 0
+    with suppress(TimeoutError):
+        async with await sandbox.commands.start(f"exec </dev/null 2>&1; {command}") as process:
+            async with asyncio.timeout(COMMAND_TIMEOUT):
+                async for event in process.events():
+                    text = decoder.decode(b"", final=True) if event.type == "exit" else decoder.decode(event.data)
+                    if text and shown <= MAX_SHOWN:
+                        shown += len(text)
+                        send({"output": text if shown <= MAX_SHOWN else "\n[The rest of the output is omitted.]"})
+            return int(event.exit_code)
+    return 124  # as in timeout(1)
+
+
+@app.websocket("/conversations/{name}/terminal")
+async def open_terminal(browser: WebSocket, user: User, name: Name) -> None:
+    # The middleware sees no WebSocket, and a browser lets every site open one.
+    if browser.headers.get("Origin", "").partition("://")[2] != browser.headers["Host"]:
+        return await browser.close()
+    await browser.accept()
+    try:
+        await terminal.serve(browser, await open_sandbox(user, name))
+    except NodeMountsError as error:
+        await browser.send_json(describe_error(error))
+
+
+@app.post("/conversations/{name}/preview")
+async def open_preview(user: User, name: Name) -> str:
+    await store.workspace(name, user=user)  # raises unless the conversation is this user's
+    return preview.login_url(user, name)
 
 
 def as_note(text: str) -> str:
@@ -178,7 +229,9 @@ async def checkpoints(user: User, name: Name) -> list[Checkpoint]:
 async def fork(user: User, name: Name, checkpoint: Number) -> str:
     for kept in await store.checkpoints(name, user=user):
         if kept.number == checkpoint:
-            return await start_conversation(user, f"Fork of {name} at #{checkpoint}", fork=kept)
+            # A fork of $HOME expires together with the new conversation.
+            home = {"fork": await (await open_sandbox(user, name)).checkpoint(target="agent")}
+            return await start_conversation(user, f"Fork of {name} at #{checkpoint}", home=home, fork=kept)
     raise CheckpointNotFoundError("CheckpointNotFound", f"{name} has no checkpoint {checkpoint}", "Choose another one.")
 
 

@@ -20,6 +20,8 @@ spec:
             - {name: POOL, value: assistants}
             - {name: VERSION, value: v1}    # becomes a label of the SandboxClaims
             - {name: IDLE_TIMEOUT, value: "300"}
+            - {name: GIT_URL, value: "https://github.com/jpvanhal/inflection"}
+            - {name: DEV_SERVER, value: "pip install --user --quiet livereload && ~/.local/bin/livereload --port 3000"}
             - {name: NODE_MOUNTS_TOKEN_KEY, valueFrom: {secretKeyRef: {name: sandbox-token-key, key: key}}}
           startupProbe:                     # kubelet's own probes cannot reach loopback
             exec: {command: [python3, -c, "import socket; socket.create_connection(('127.0.0.1', 8000))"]}

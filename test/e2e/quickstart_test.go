@@ -38,6 +38,21 @@ func withDocker(t *testing.T) string {
 	return `tools/with-docker "$(dpkg --print-architecture)" `
 }
 
+// serveExampleRepository returns the address of a server with jpvanhal/inflection.git, and the file of its CA.
+func serveExampleRepository(t *testing.T) (address, ca string) {
+	root := t.TempDir()
+	repo := gitserver.NewRepository(t, root, "jpvanhal/inflection.git")
+	repo.Git("--work-tree="+assets.Path(t, "coding-agent", "repository"), "add", "--all")
+	// The source release lacks the repository's .gitignore.
+	must(t, os.WriteFile(root+"/.gitignore", []byte("*.egg-info/\n__pycache__/\n"), 0o644))
+	repo.Git("--work-tree="+root, "add", root+"/.gitignore")
+	repo.Git("tag", "0.5.1", repo.Commit("main", repo.Git("write-tree")))
+	server := &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(node.LabAddress + ":" + ports.Reserve(t))}
+	server.Start(t, root)
+	must(t, os.WriteFile(root+"/ca.crt", server.CA(), 0o644))
+	return server.ListenAddr.String(), root + "/ca.crt"
+}
+
 // newQuickstartReader returns a reader with a clone and a registry. The nodes get only the image python:3.11, whose pip
 // installs from a directory of wheels. agent-sandbox's manifests come from its source.
 func newQuickstartReader(t *testing.T, nodes ...*node.Node) reader {
@@ -50,20 +65,12 @@ func newQuickstartReader(t *testing.T, nodes ...*node.Node) reader {
 		forwardRegistry(t, worker, publicRegistryHost)
 	}
 
+	gitServer, ca := serveExampleRepository(t)
 	root := t.TempDir()
-	repo := gitserver.NewRepository(t, root, "jpvanhal/inflection.git")
-	repo.Git("--work-tree="+downloads+"/repository", "add", "--all")
-	// The source release lacks the repository's .gitignore.
-	must(t, os.WriteFile(root+"/.gitignore", []byte("*.egg-info/\n__pycache__/\n"), 0o644))
-	repo.Git("--work-tree="+root, "add", root+"/.gitignore")
-	repo.Git("tag", "0.5.1", repo.Commit("main", repo.Git("write-tree")))
-	server := &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(node.LabAddress + ":" + ports.Reserve(t))}
-	server.Start(t, root)
-	must(t, os.WriteFile(root+"/ca.crt", server.CA(), 0o644))
 	must(t, os.WriteFile(root+"/agent-sandbox.yaml", []byte(agentSandboxManifest(t)), 0o644))
 	r := reader{dir: t.TempDir(), kubeconfig: nodes[0].Kubeconfig(), timeout: 30 * time.Minute, env: []string{
 		"REGISTRY=" + publicRegistryHost + "/team", "AGENT_SANDBOX_MANIFEST=" + root + "/agent-sandbox.yaml",
-		"GIT_SERVER=" + server.ListenAddr.String(), "GIT_SSL_CAINFO=" + root + "/ca.crt",
+		"GIT_SERVER=" + gitServer, "GIT_SSL_CAINFO=" + ca,
 		"MODEL_SERVER=" + startScriptedModel(t), "OPENAI_API_KEY=" + modelKey,
 	}}
 	r.do(t, offlineClone)

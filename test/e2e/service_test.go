@@ -30,15 +30,28 @@ func TestTheExampleServiceKeepsEveryTurn(t *testing.T) {
 	w.service.env = append(w.service.env, "LAB_ADDRESS="+node.LabAddress, "PYTHONPATH="+assets.Path(t, "playwright"),
 		"PORT_FORWARD="+commandsWith(t, servicePage, "port-forward"), "SCREENSHOT=../../../../bin/service.png")
 
-	for _, c := range []struct{ pool, setting, tests string }{
-		{"assistants", "", "test_service_page.py test_service_faults.py"},
-		{"assistants-in-gvisor", "runtimeClassName: " + gvisor, "test_service_faults.py"},
-	} {
-		t.Run(c.pool, func(t *testing.T) {
-			w.startPool(t, c.pool, c.setting)
-			defer w.unmake(t, "SandboxWarmPool", c.pool)
-			w.pytest(t, c.pool, "-rP "+c.tests)
-		})
+	w.serveRepository(t)
+	for _, n := range []*node.Node{w.Node, second.Node} {
+		importImage(t, n, assets.Path(t, "coding-agent", "python.tar"))
+	}
+	for pool, setting := range map[string]string{"runc": "", gvisor: "runtimeClassName: " + gvisor} {
+		for _, c := range []struct{ name, image string }{{"page", "python:3.11"}, {"faults", sandboxImage}} {
+			t.Run(c.name+"-"+pool, func(t *testing.T) {
+				pool := c.name + "-" + pool
+				w.startPoolOf(t, c.image, pool, setting)
+				defer w.unmake(t, "SandboxWarmPool", pool)
+				w.pytest(t, pool, "-rP test_service_"+c.name+".py")
+			})
+		}
 	}
 	w.admin.do(t, commandsWith(t, servicePage, "delete deployment"))
+}
+
+// serveRepository provides the repository of the examples as $GIT_URL, and lets the service use it.
+func (w *sdkWorld) serveRepository(t *testing.T) {
+	t.Helper()
+	server, ca := serveExampleRepository(t)
+	w.admin.do(t, "kubectl create configmap git-ca -n "+system+" --from-file="+ca)
+	w.upgrade(t, "kinds.git.caConfigMap=git-ca", "kinds.git.allow={"+server+"}", "services.coding-agent.repositories={https://"+server+"/jpvanhal/*}")
+	w.service.env = append(w.service.env, "GIT_URL=https://"+server+"/jpvanhal/inflection.git")
 }

@@ -1,7 +1,10 @@
+import { openTerminal } from "./terminal.js";
+
 const $ = (selector, parent = document) => parent.querySelector(selector);
 const fromTemplate = (id) => $(id).content.firstElementChild.cloneNode(true);
 const instances = new Map(); // by conversation, the sandbox's instance at the last turn
 let selected = location.hash.slice(1);
+let closeTerminal = () => {};
 
 // A sandbox chooses its output, file names and diffs, so they are never parsed as HTML. Invisible characters are
 // spelled out, because some of them reorder the text around them.
@@ -10,12 +13,26 @@ function setText(element, text) {
   return element;
 }
 
-async function request(method, path, body) {
-  const headers = { "Content-Type": "application/json", "X-User": $("#user").value };
-  const response = await fetch(`conversations${path}`, { method, headers, body: JSON.stringify(body) });
-  if (response.ok) return response.json();
+const urlOf = (path) => `conversations${path}${path.includes("?") ? "&" : "?"}user=${encodeURIComponent($("#user").value)}`;
+
+async function send(method, path, body) {
+  const headers = { "Content-Type": "application/json" };
+  const response = await fetch(urlOf(path), { method, headers, body: JSON.stringify(body) });
+  if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   throw { reason: response.statusText, message: JSON.stringify(problem.detail), ...problem };
+}
+
+const request = async (method, path, body) => (await send(method, path, body)).json();
+
+async function* messagesOf(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let chunk; !(chunk = await reader.read()).done; ) {
+    const lines = (rest + chunk.value).split("\n");
+    rest = lines.pop();
+    yield* lines.map((line) => JSON.parse(line));
+  }
 }
 
 function showError({ reason = "Error", message = "", remedy = "Check kubectl port-forward, and the service's log." }) {
@@ -40,6 +57,10 @@ async function act(action) {
 
 async function select(name) {
   selected = name;
+  closeTerminal();
+  $("#terminal").replaceChildren();
+  $("#preview").hidden = true;
+  $("#preview").src = "about:blank";
   history.replaceState(null, "", `#${name}`);
 }
 
@@ -105,12 +126,21 @@ async function showDiff(element, path) {
 
 async function undo(checkpoint) {
   const { stopped } = await post("undo", { checkpoint });
+  if (!$("#preview").hidden) await showPreview(); // which starts the server again
   return [`The files are back at #${checkpoint}.`, ...describeStopped(stopped)];
 }
 
 async function runTurn(fields) {
   const command = fields.get("command");
-  const { instance, output, exit_code } = await post("turns", { command });
+  let output = "";
+  let result = {};
+  for await (result of messagesOf(await send("POST", `${selectedPath()}/turns`, { command }))) {
+    output += result.output ?? "";
+    setText($("#output"), `$ ${command}\n${output}`);
+  }
+  if (!result.checkpoint) throw result;
+  const { instance, exit_code } = result;
+  if (!$("#preview").hidden) await showPreview();
   $("#turn").reset();
   const wasReplaced = instances.has(selected) && instances.get(selected) !== instance;
   instances.set(selected, instance);
@@ -121,7 +151,18 @@ async function runTurn(fields) {
 async function runAttempts(fields) {
   const { winner, stopped } = await post("attempts", { commands: fields.getAll("command"), test: fields.get("test") });
   if (winner === null) return ["No attempt passed the test."];
+  if (!$("#preview").hidden) await showPreview();
   return [`Attempt ${winner + 1} passed the test, and was kept.`, ...describeStopped(stopped)];
+}
+
+async function showPreview() {
+  $("#preview").src = await post("preview");
+  $("#preview").hidden = false;
+}
+
+function showTerminal() {
+  closeTerminal();
+  closeTerminal = openTerminal($("#terminal"), urlOf(`${selectedPath()}/terminal`), showError);
 }
 
 async function deleteConversation() {
@@ -142,6 +183,8 @@ onSubmit($("#turn"), runTurn);
 onSubmit($("#attempts"), runAttempts);
 $("#new").onclick = () => act(() => request("POST", "").then(select));
 $("#delete").onclick = () => act(deleteConversation);
+$("#open-terminal").onclick = showTerminal;
+$("#open-preview").onclick = () => showPreview().catch(showError);
 $("#user").onchange = () => act(() => select(""));
 setInterval(() => showConversations().catch(showError), 10_000);
 act(() => select(selected));

@@ -1,5 +1,6 @@
 """Reaches the Deployment of examples/service, as its users do."""
 
+import json
 import re
 import subprocess
 from contextlib import contextmanager
@@ -40,5 +41,12 @@ def forwarded(command):
 def call(replica, user, method, path, body=None):
     """Each call gets its own forward, because kubectl ends all connections when one of them is refused."""
     with forwarded(f"kubectl port-forward {IN_ITS_NAMESPACE} {replica} :8000") as url:
-        headers = {"X-User": user.name}
-        return requests.request(method, f"{url}/conversations{path}", json=body, headers=headers, timeout=600)
+        params = {"user": user.name}
+        return requests.request(method, f"{url}/conversations{path}", params=params, json=body, timeout=600)
+
+
+def body_of(response):
+    """Merges the lines of a turn's stream into one object."""
+    *outputs, last = map(json.loads, response.text.split("\n")[:-1] or [response.text])
+    is_stream = response.headers["Content-Type"] == "application/x-ndjson"
+    return last | {"output": "".join(line["output"] for line in outputs)} if is_stream else last

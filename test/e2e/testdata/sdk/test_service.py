@@ -8,6 +8,7 @@ from pathlib import Path
 import httpx
 import node_mounts.sandboxes
 from lab import CONNECTION
+from service import body_of
 
 APP = Path(__file__).parents[4] / "examples/service/app.py"
 
@@ -16,7 +17,8 @@ async def converse(app, user):
     client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost")
 
     async def call(method, path, user=user, **body):
-        return (await client.request(method, f"/conversations{path}", json=body, headers={"X-User": user})).json()
+        url = httpx.URL(f"/conversations{path}").copy_add_param("user", user)
+        return body_of(await client.request(method, url, json=body))
 
     async with app.router.lifespan_context(app), client:
         name = await call("POST", "")
@@ -35,5 +37,6 @@ async def converse(app, user):
 def test_the_example_service_undoes_a_turn_and_deletes_the_conversation(ada, monkeypatch):
     as_in_a_pod = functools.partial(node_mounts.sandboxes.AsyncSandboxClient, CONNECTION)
     monkeypatch.setattr(node_mounts.sandboxes, "AsyncSandboxClient", as_in_a_pod)
+    monkeypatch.syspath_prepend(APP.parent)
     asyncio.run(converse(runpy.run_path(str(APP))["app"], ada.name))
     assert ada.workspaces() == set()

@@ -17,7 +17,7 @@ import pytest
 import requests
 from lab import NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, until
 from node_mounts import Client
-from service import IN_ITS_NAMESPACE, call, deploy, replicas
+from service import body_of, IN_ITS_NAMESPACE, call, deploy, replicas
 
 IDLE_TIMEOUT = 30
 
@@ -93,11 +93,12 @@ class Conversation:
                 raise
             self.world.events.append("lost response")
             return None
-        if response.ok:
-            return response.json()
+        result = body_of(response)
+        if response.ok and "reason" not in (result or {}):
+            return result
         assert self in self.world.disturbed, (self.name, path, response.text)
-        assert response.json()["remedy"]
-        self.world.events.append(response.json()["reason"])
+        assert result["remedy"]
+        self.world.events.append(result["reason"])
         return None
 
     def check(self, text):
@@ -249,7 +250,7 @@ def world():
 
 
 def test_no_turn_is_lost_and_no_command_runs_twice(world):
-    deploy(POOL=POOL, IDLE_TIMEOUT=IDLE_TIMEOUT)
+    deploy(POOL=POOL, IDLE_TIMEOUT=IDLE_TIMEOUT, GIT_URL="")
     users = [User() for _ in range(5)]
     conversations = at_once(lambda user: Conversation(world, user), users * 2)
     at_once(Conversation.turn, conversations)

@@ -3,8 +3,10 @@
 import os
 import shlex
 import socket
+from dataclasses import replace
 
 import pytest
+import requests
 from lab import KEYS, OPTIONS, POOL, claims, kubectl, until
 from node_mounts import Workspace
 from node_mounts.sandboxes import SandboxClient
@@ -18,7 +20,7 @@ TIMEOUT_MS = 180_000
 
 @pytest.fixture(scope="module")
 def url():
-    deploy(POOL=POOL, IDLE_TIMEOUT=15)
+    deploy(POOL=POOL, IDLE_TIMEOUT=15, GIT_URL=os.environ["GIT_URL"], GIT_SSL_NO_VERIFY=1)
     with forwarded(os.environ["PORT_FORWARD"]) as url:
         yield url
 
@@ -64,8 +66,9 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
     click(page, "New conversation")
     original = page.locator("#name").inner_text()
     run(page, "echo first >plan")
+    mounts = [replace(KEYS, optional=True), Workspace("agent", f"home-{original}"), Workspace("app", original)]
     with SandboxClient(**OPTIONS, idle_timeout=15) as sandboxes:  # as an automatic save during the next turn
-        sandbox = sandboxes.create_sandbox(POOL, user=ada.name, mounts=[KEYS, Workspace("app", original)])
+        sandbox = sandboxes.create_sandbox(POOL, user=ada.name, mounts=mounts)
         sandbox.files.write("plan", "half done")
         sandbox.checkpoint()
     run(page, "echo second >plan; sleep 999 >/dev/null 2>&1 &")
@@ -76,10 +79,10 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
     page.get_by_text("Best of three").click()
     assert "Attempt 2 passed" in click(page, "Try all")
     expect(newest.locator("ins").last).to_have_text("+42")
-    assert ada.workspaces() == {original}
+    assert ada.workspaces() == {original, f"home-{original}"}
 
     click(page, "Fork", page.locator("article", has_text="echo second"))
-    assert run(page, "cat *").endswith("\nsecond")
+    assert run(page, "cat plan").endswith("\nsecond")
     run(page, "seq 200000 >large")
     expect(newest).to_contain_text("Only the beginning")
 
@@ -91,7 +94,6 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
     expect(newest.locator("summary")).to_contain_text(hostile)
     expect(newest.locator("ins")).to_contain_text([MARKUP, SCRIPT, shown])
     assert page.locator("body img, body script").count() == 0
-    page.screenshot(path=os.environ["SCREENSHOT"], full_page=True)
 
     until(lambda: not claims())
     click(page, original, page.locator("nav"))
@@ -105,12 +107,102 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
     assert ada.workspaces() == set()
 
 
+def type_into_terminal(page, line):
+    screen = page.get_by_label("Screen")
+    page.get_by_role("button", name="Terminal").click()
+    expect(screen).to_contain_text("$")
+    page.keyboard.type(line)
+    return screen
+
+
+def open_preview(page):
+    page.get_by_role("button", name="Preview").click()
+    return page.frame_locator("#preview").locator("h1")
+
+
+def write_site(title):
+    return f"echo '<html><head></head><body><h1>{title}</h1></body></html>' >index.html"
+
+
+def test_a_terminal_and_a_preview_outlive_sleep_and_undo(page):
+    click(page, "New conversation")
+    assert "inflection" in run(page, "ls; git log --oneline -1")
+    page.get_by_label("Command").fill("echo early; until test -e ~/go; do sleep 0.1; done; " + write_site("One"))
+    page.get_by_role("button", name="Run").click()
+    expect(page.locator("#output")).to_contain_text("\nearly\n")
+    kubectl("exec", claims()[0]["status"]["sandbox"]["name"], "--", "touch", "/home/agent/go")
+    until_idle(page)
+
+    expect(open_preview(page)).to_have_text("One")
+    # The server ignores the changes in its first seconds.
+    edits = f"for i in $(seq 6); do sleep 1; {write_site('Two')}; done"
+    screen = type_into_terminal(page, f"echo kept >~/note; {edits}; echo $((6 * 7))nd")
+    with page.expect_websocket(lambda socket: "livereload" in socket.url) as reloader:
+        heading = open_preview(page)
+    reloader.value.wait_for_event("framereceived")
+    screen.press("Enter")
+    expect(screen).to_contain_text("42nd")
+    expect(heading).to_have_text("Two")  # only the server's WebSocket can have caused that
+    run(page, "git status --short")
+    page.screenshot(path=os.environ["SCREENSHOT"], full_page=True)
+
+    until(lambda: not claims())
+    with page.expect_response(lambda response: response.url.endswith(":8001/")) as reloaded:
+        heading.evaluate("() => location.reload()")
+    assert reloaded.value.status in (200, 304)
+    expect(heading).to_have_text("Two")
+    expect(type_into_terminal(page, "cat ~/note\n")).to_contain_text("kept")
+    assert "livereload" in click(page, "Undo", page.locator("article", has_text="git status"))
+    expect(heading).to_have_text("One")
+    page.once("dialog", lambda dialog: dialog.accept())
+    click(page, "Delete")
+
+
+# Returns the result of each attempt, as the preview's own script sees it.
+ATTEMPTS = """async ([service, name, user]) => {
+  const path = `${service}/conversations/${name}`;
+  const socket = new WebSocket(`${path.replace("http", "ws")}/terminal?user=${user}`);
+  const opened = new Promise((resolve) => { socket.onopen = () => resolve("open"); socket.onerror = () => resolve("refused") });
+  const body = JSON.stringify({ command: "touch intruder" });
+  await fetch(`${path}/turns?user=${user}`, { method: "POST", mode: "no-cors", body });
+  const read = await fetch(`${path}/checkpoints?user=${user}`).then(() => "read", () => "refused");
+  let parent = "reached";
+  try { top.document.title } catch { parent = "refused" }
+  return [await opened, read, parent, document.cookie];
+}"""
+
+
+def test_a_preview_is_only_for_its_user_and_cannot_call_the_service(page, url, ada):
+    click(page, "New conversation")
+    name = page.locator("#name").inner_text()
+    run(page, write_site("Hostile"))
+    heading = open_preview(page)
+    expect(heading).to_have_text("Hostile")
+    with page.expect_response(lambda response: "/turns" in response.url) as forged:
+        results = heading.evaluate(f"(_, arguments) => ({ATTEMPTS})(arguments)", [url, name, ada.name])
+    assert (results, forged.value.status) == (["refused", "refused", "refused", ""], 403)
+    assert "intruder" not in run(page, "ls")
+
+    def status(host, ticket, **headers):
+        headers |= {"Host": f"{host}.localhost:8001", "Cookie": f"__Host-preview={ticket}"}
+        return requests.get("http://localhost:8001/", headers=headers, timeout=180).status_code
+
+    ticket = page.locator("#preview").get_attribute("src").rpartition("/")[2]
+    assert status(name, ticket) == 200
+    assert status(name, "") == status("chat-0", ticket) == status(name, "61" + ticket) == 403
+    assert status(name, ticket, Origin="http://chat-0.localhost:8001") == 403
+    assert requests.post(f"{url}/conversations/{name}/preview?user=eve", timeout=180).status_code == 404
+    page.once("dialog", lambda dialog: dialog.accept())
+    click(page, "Delete")
+
+
 def test_an_error_shows_its_reason_and_remedy(page):
     kubectl("create", "secret", "generic", "stranger-keys")
     log_in(page, "stranger")
     page.get_by_role("button", name="New conversation").click()
     expect(page.locator("#error strong")).to_have_text("SecretRefused")
     expect(page.locator("#error p")).to_contain_text("mounts.datalayer.io/mountable")
+    kubectl("delete", "secret", "stranger-keys")
 
 
 def test_the_browser_refuses_injected_markup(page):
