@@ -91,7 +91,8 @@ check-lint:
 check-python: PYTHON_EXAMPLES = ../examples/production ../examples/service
 check-python: $(call assets,kubernetes helm commands) ## lint, type-check and test the Python client (python3-venv, micromamba)
 	cd python && $(ASSET) python-test -- sh -c 'ruff check . $(PYTHON_EXAMPLES) && ruff format --diff . $(PYTHON_EXAMPLES) && mypy'
-	cd python && PYTHONPATH=$$($(ASSET) openai-agents) $(ASSET) python-test -- mypy src/node_mounts/openai_agents.py
+	cd python && PYTHONPATH=$$($(ASSET) openai-agents):$$($(ASSET) frameworks) $(ASSET) python-test -- \
+		mypy $(addprefix src/node_mounts/,deepagents.py openai_agents.py pydantic_ai.py)
 	cd python && GOGC=400 $(ASSET) python-test -- pytest -q
 check-workflows: ## lint the GitHub workflows and the scripts (micromamba)
 	$(ASSET) workflow-linters -- actionlint

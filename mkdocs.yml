@@ -89,6 +89,7 @@ nav:
   - Guides:
       - Sandboxes:
           - guides/sandbox-sdk.md
+          - guides/frameworks.md
           - guides/service.md
           - guides/root.md
           - guides/sandbox-claims.md

@@ -130,7 +130,10 @@ func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
 			"test_hints.py -k 'asyncio and own_errors'")
 	})
 	t.Run(gvisor, func(t *testing.T) {
-		w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor, "test_features.py -k the_page")
+		w.startPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor)
+		defer w.unmake(t, "SandboxWarmPool", "assistants-in-gvisor")
+		w.withFrameworks(t).pytest(t, "assistants-in-gvisor", "test_features.py test_pydantic_ai.py test_deepagents.py "+
+			"-k '(test_features and the_page) or argv_items or cancellation or bytes_round_trip or download_error or upload_binary'")
 	})
 	t.Run("a mount is the root", func(t *testing.T) { w.testTinyRoots(t, rootRuntimes()[:1], "test_root.py") })
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)

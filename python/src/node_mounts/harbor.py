@@ -9,11 +9,10 @@ import gzip
 import io
 import json
 import os
-import secrets
 import shlex
 import shutil
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO
@@ -31,6 +30,7 @@ from ._errors import NodeMountsError
 from ._mounts import Root
 from ._types import Json
 from .sandboxes import AsyncSandbox, AsyncSandboxClient
+from .sandboxes._process_input import CHUNK_BYTES
 
 __all__ = ["Environment", "RuntimeRequestError", "UnsupportedTaskError"]
 
@@ -98,7 +98,7 @@ class Environment(BaseEnvironment):
 
         Harbor aborts the whole job if one task needs a missing capability, so `start` refuses such tasks instead.
         """
-        of_tasks = EnvironmentCapabilities.model_fields.keys() - {"mounted", "stream"}
+        of_tasks = EnvironmentCapabilities.model_fields.keys() - {"mounted", "ssh", "stream"}  # ssh replaces stream
         return EnvironmentCapabilities(**dict.fromkeys(of_tasks, True))
 
     @classmethod
@@ -216,11 +216,15 @@ class Environment(BaseEnvironment):
             raise RuntimeError("The environment is not running.")
         return self._sandbox
 
-    async def _run(self, script: str, stdout: BinaryIO, stderr: BinaryIO, **options: Any) -> int:
+    async def _run(
+        self, script: str, stdout: BinaryIO, stderr: BinaryIO, stdin: BinaryIO | None = None, **options: Any
+    ) -> int:
         """Returns a script's exit code. Unlike `commands.run`, it limits neither the time nor the output."""
         sandbox = self._started()
         with self._failing_trial():
             async with await sandbox.commands.start(script, **options) as process:
+                if stdin:
+                    await _feed(process, stdin)
                 async for event in process.events():
                     if event.type == "exit":
                         code: int = event.exit_code
@@ -230,9 +234,9 @@ class Environment(BaseEnvironment):
                 raise RuntimeError("its Pod was deleted or has restarted. Repeat the trial.")
             return code
 
-    async def _as_root(self, script: str) -> str:
+    async def _as_root(self, script: str, stdin: BinaryIO | None = None) -> str:
         stdout, stderr = io.BytesIO(), io.BytesIO()
-        if await self._run(script, stdout, stderr, cwd="/", run_as="0:0") != 0:
+        if await self._run(script, stdout, stderr, stdin, cwd="/", run_as="0:0") != 0:
             raise RuntimeError(f"`{script}` has failed: {_text(stderr)}")
         return _text(stdout)
 
@@ -279,30 +283,20 @@ class Environment(BaseEnvironment):
         target, parent = shlex.quote(target_path), shlex.quote(str(PurePosixPath(target_path).parent))
         with await asyncio.to_thread(lambda: open(source_path, "rb")) as source:
             mode = os.fstat(source.fileno()).st_mode & 0o777
-            async with self._staged(source) as staged:
-                await self._as_root(f"mkdir -p {parent} && cat {staged} >{target} && chmod {mode:o} {target}")
+            await self._upload(f"mkdir -p {parent} && cat >{target} && chmod {mode:o} {target}", source)
 
     async def upload_dir(self, source_dir: Path | str, target_dir: str) -> None:
         """Copies the contents of a local directory into the sandbox."""
         with TemporaryFile() as archive:
             await asyncio.to_thread(pack_dir, source_dir, archive, include_root=False)
             archive.seek(0)
-            async with self._staged(archive) as staged:
-                await self._as_root(remote_unpack_command(staged, target_dir, no_same_owner=True))
+            await self._upload(remote_unpack_command("-", target_dir, no_same_owner=True), archive)
 
-    @asynccontextmanager
-    async def _staged(self, content: BinaryIO) -> AsyncIterator[str]:
-        """Provides a temporary file in the sandbox. Only a command can set modes, and write to /run."""
-        path = f"/.harbor-{secrets.token_hex(8)}"
-        files = self._started().files
-        assert files is not None
-        with self._failing_trial():
-            await files.write(path, content, TIMEOUT)
+    async def _upload(self, script: str, content: BinaryIO) -> None:
         try:
-            yield path
+            await self._as_root(script, content)
         finally:
             await self._check_space()
-            await self._as_root(f"rm -f {path}")
 
     async def download_file(self, source_path: str, target_path: Path | str) -> None:
         """Copies a file from the sandbox to a local path."""
@@ -328,6 +322,13 @@ class Environment(BaseEnvironment):
                 raise RuntimeError(f"`{script}` has failed: {_text(stderr)}")
             stdout.seek(0)
             yield stdout
+
+
+async def _feed(process: Any, content: BinaryIO) -> None:
+    with suppress(BrokenPipeError):  # the exit code shows why the process has stopped reading
+        while chunk := await asyncio.to_thread(content.read, CHUNK_BYTES):
+            await process.write(chunk, TIMEOUT)
+        await process.close_stdin(TIMEOUT)
 
 
 def _incarnation(pod: Json) -> object:

@@ -20,3 +20,8 @@ def sandboxes():
 @pytest.fixture
 def ada():
     return User()
+
+
+@pytest.fixture(scope="session")
+def anyio_backend():
+    return "asyncio"

@@ -18,6 +18,7 @@ from agents.sandbox.entries import Dir, File, LocalDir
 from agents.sandbox.errors import WorkspaceArchiveReadError, WorkspaceArchiveWriteError, WorkspaceReadNotFoundError
 from agents.sandbox.manifest import Environment
 from agents.testing import ScriptedModel, assistant_message, function_call
+from frameworks import read_and_end, turn_of_the_page
 from lab import CONNECTION, KEYS, OPTIONS, POOL, output
 from node_mounts import InvalidArgumentError
 from node_mounts.openai_agents import NodeMountsSandboxClient
@@ -177,15 +178,10 @@ def test_a_session_reads_neither_a_key_nor_a_directory(replica, other, command):
     replica(work)
 
 
-def test_the_pages_example_runs(replica, other, ada):
-    page = Path(os.environ["REPOSITORY"], "docs/reference/sandboxes.md").read_text()
-    [code] = [code for code in re.findall("```python\n(.*?)```", page, re.DOTALL) if "SandboxAgent" in code]
-    names = {"AsyncSandboxClient": partial(AsyncSandboxClient, CONNECTION), "keys": KEYS, "notes": ada.app}
-    exec(code.replace("assistants", POOL).replace('"ada"', repr(ada.name)), names)
-    names["agent"].model = scripted(shell("echo hello >greeting"))
-    assert asyncio.run(names["turn"]("Greet me")) == "done"
-    assert other.checkpoints()[-1].note == "after a turn"
-    assert output(other, "cat greeting") == "hello"
+def test_the_page_works(ada):
+    turn = turn_of_the_page("agents", scripted(shell("echo hello >greeting")))
+    assert asyncio.run(turn(ada.name, "Greet me")) == "done"
+    assert read_and_end(ada, "greeting") == b"hello\n"
 
 
 def test_a_path_in_the_home_directory_is_not_written_into_the_workspace(replica, other):
