@@ -26,7 +26,8 @@ type accessCheck func(path string) error
 func checksOf(operation string, visitsTrees bool) []accessCheck {
 	readTree, removeTree := mayRead, mayUnlink
 	if visitsTrees {
-		readTree, removeTree = forTree(mayRead), forTree(mayUnlink)
+		readTree = forTree(mayRead)
+		removeTree = forTree(mayUnlink)
 	}
 	return map[string][]accessCheck{
 		"stat":   {mayStat},

@@ -189,7 +189,8 @@ func unpack(dir *os.Root, from io.Reader) error {
 }
 
 func unpackEntry(dir *os.Root, header *tar.Header, content io.Reader) error {
-	path, mode := filepath.Clean(header.Name), header.FileInfo().Mode().Perm()
+	path := filepath.Clean(header.Name)
+	mode := header.FileInfo().Mode().Perm()
 	if header.Typeflag == tar.TypeDir {
 		return dir.MkdirAll(path, mode|0o700) // its files follow
 	}

@@ -20,6 +20,19 @@ with SandboxClient(**options) as sandboxes, Client(**options) as mounts:
     print(sandbox.commands.run("../.git/venv/bin/python -c 'import inflection; print(inflection.__file__)'", cwd="/home/try/docs").stdout)
 END`
 
+// otherInstallations copies our wheel and a Git repository of this commit into the service's Pod.
+const otherInstallations = `
+git clone -q --bare --depth 1 "file://$REPOSITORY" node-mounts.git
+cp "$VENV"/*.whl .
+tar -cf - node-mounts.git ./*.whl | kubectl -n coding-agent exec -i service -- tar -C /tmp -xof -
+`
+
+// runInstalled runs the README's example in a new virtualenv with $REQUIREMENT, and in an empty directory.
+const runInstalled = `
+kubectl -n coding-agent exec -i service -- sh -ec 'cd "$(mktemp -d)"; python3 -m venv venv
+	venv/bin/pip install --quiet "$0"; venv/bin/python -' "$REQUIREMENT" <examples/coding-agent/main.py
+`
+
 // switchToGVisor makes the page's change for untrusted code, and starts again without the workspaces.
 const switchToGVisor = `
 kubectl apply -f - <<<'{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: gvisor}, handler: ` + gvisor + `}'
@@ -63,6 +76,14 @@ func TestCodingAgentGuideWorksWithABucket(t *testing.T) {
 		wantMatch(t, r.do(t, `git clone -qb main "https://$GIT_SERVER/jpvanhal/inflection.git"; cd inflection
 git apply --numstat --apply ../fix.patch; "$VENV/bin/python" -m pytest -q`),
 			`\A1\t1\tinflection/__init__.py\n\.`)
+	})
+	t.Run("a wheel and a Git URL install the client", func(t *testing.T) {
+		r.do(t, otherInstallations)
+		for _, requirement := range []string{"/tmp/$(echo *.whl)[sandboxes]", "node-mounts[sandboxes] @ git+file:///tmp/node-mounts.git#subdirectory=python"} {
+			if out := r.do(t, `REQUIREMENT="`+requirement+`"`+runInstalled); !strings.HasSuffix(out, codeBlocks(t, agentSandboxPage, "text")[0]+"\n") {
+				t.Errorf("with %s, the example prints:\n%s", requirement, out)
+			}
+		}
 	})
 	t.Run("under another target, a virtualenv runs the original's code", func(t *testing.T) {
 		wantMatch(t, r.do(t, codeBlocks(t, sdkPage, "sh")[0]+forkUnderAnotherTarget), "^/home/app/inflection/__init__.py$")

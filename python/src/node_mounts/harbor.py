@@ -261,7 +261,7 @@ class Environment(BaseEnvironment):
         if the sandbox fails or its root is full.
         """
         user = self._resolve_user(user)
-        options = {
+        options: dict[str, Any] = {
             "cwd": cwd or self.task_env_config.workdir,
             "env": (self._merge_env(env) or {}) | {"NODE_MOUNTS_SCRIPT": command},
             "run_as": None if user is None else str(user),
