@@ -96,7 +96,8 @@ spec:
     - {name: public-key, configMap: {name: {{ .service.keyConfigMap | quote }}, optional: true}}
 {{- end -}}
 
-{{- /* The patch for a pool that runs the user's image. Its mounts appear beneath /home. */ -}}
+{{- /* The patch for a pool that runs the user's image. Its mounts appear beneath /home. With sandboxd's default
+chunks of 4 KiB, a download of a directory takes twice as long. */ -}}
 {{- define "node-mounts.plainPod" -}}
 spec:
   securityContext: {runAsUser: 1000, runAsGroup: 100, runAsNonRoot: true}
@@ -104,7 +105,7 @@ spec:
     - name: sandbox
       image: {{ .pool.image | quote }}
       command: [/opt/node-mounts/node-mounts-sandbox, runtime, start, --volume=/home, --]
-      args: [/opt/node-mounts/sandboxd, --rest-port=24801, --grpc-port=24802]
+      args: [/opt/node-mounts/sandboxd, --rest-port=24801, --grpc-port=24802, --stream-chunk-size=65536]
       env: [{name: HOME, value: /home/agent}]
       {{- /* No mount exists yet. */}}
       workingDir: /
@@ -147,6 +148,7 @@ spec:
         - /.node-mounts/volumes/programs/sandboxd
         - --rest-port=24801
         - --grpc-port=24802
+        - --stream-chunk-size=65536
       {{- /* The mount replaces the read-only root image, and sudo needs the escalation. */}}
       securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: true, capabilities: {drop: [NET_RAW, MKNOD]}}
       volumeMounts:
