@@ -210,7 +210,9 @@ async def best_of_three(
         results = await asyncio.gather(*map(passes, forks, commands), return_exceptions=True)
         if True in results:
             winner = results.index(True)
-            promoted = await sandbox.promote(forks[winner], force=force, stop_processes=True)
+            promoted = await sandbox.promote(forks[winner], target="app", force=force, stop_processes=True)
+            # The winner may rely on a tool that it has installed. The replaced $HOME stays in its history.
+            await sandbox.promote(forks[winner], target="agent", force=True, stop_processes=True)
             return {"winner": winner} | describe(promoted)
         for result in results:
             if isinstance(result, BaseException):

@@ -33,15 +33,16 @@ func checksOf(operation string, visitsTrees bool) []accessCheck {
 		"stat":   {mayStat},
 		"read":   {mayRead},
 		"write":  {mayWrite},
+		"unlink": {mayUnlink},
 		"delete": {removeTree},
 		"copy":   {readTree, mayWrite},
 		"move":   {mayUnlink, mayReplace},
 	}[operation]
 }
 
-// findDenied makes this process a command of the user in dir. It returns the first of the paths that the command could
+// becomeAndFindDenied makes this process a command of the user in dir. It returns the first of the paths that the command could
 // not use for the operation, or "".
-func findDenied(operation string, paths []string, dir string, as account) (string, error) {
+func becomeAndFindDenied(operation string, paths []string, dir string, as account) (string, error) {
 	checks := checksOf(operation, as.Uid != os.Getuid())
 	if len(checks) != len(paths) {
 		return "", nil

@@ -15,6 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 )
 
 // This file transfers a directory as a tar stream, with the permissions of a command, and in an image without tar. Like
@@ -35,7 +37,7 @@ func newRuntimePack(o *options) *cobra.Command {
 				return err
 			}
 			defer dir.Close()
-			return pack(cmd.OutOrStdout(), dir)
+			return dir.pack(cmd.OutOrStdout())
 		},
 	}
 }
@@ -48,51 +50,75 @@ func newRuntimeUnpack(o *options) *cobra.Command {
 		Args:             cobra.ExactArgs(1),
 		PersistentPreRun: o.runAsTool,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// If the client is gone, sandboxd kills the command's group, and closes stdin. This process then deletes its partial file.
+			_, _ = unix.Setsid() // it fails only for a group's leader
 			dir, err := openInWorkdir(args[0], true)
 			if err != nil {
 				return err
 			}
 			defer dir.Close()
-			return unpack(dir, cmd.InOrStdin())
+			return dir.unpack(cmd.InOrStdin())
 		},
 	}
 }
 
+// transferDir is the directory of a transfer.
+type transferDir struct {
+	*os.Root
+	// isCovered reports whether another mount covers an entry, which is relative to the directory.
+	isCovered func(name string, isDir bool) bool
+}
+
+func nothingIsCovered(string, bool) bool { return false }
+
 // openInWorkdir opens the directory at a path of a filesPlan.
-func openInWorkdir(path string, create bool) (*os.Root, error) {
+func openInWorkdir(path string, create bool) (transferDir, error) {
+	dir := transferDir{isCovered: nothingIsCovered}
 	top, err := filepath.EvalSymlinks(filepath.Join(os.Getenv(stateDirVariable), filesLinkName))
 	if err != nil {
-		return nil, err
+		return dir, err
+	}
+	if top == rootfs.BindDir {
+		isCovered, err := coveredInRoot()
+		if err != nil {
+			return dir, err
+		}
+		dir.isCovered = func(name string, isDir bool) bool {
+			resolved, _ := new(resolver).resolve(path+"/"+name, !isDir)
+			return isCovered(resolved)
+		}
 	}
 	workdir, err := os.OpenRoot(top)
 	if err != nil {
-		return nil, err
+		return dir, err
 	}
 	defer workdir.Close()
 	name := filepath.Join(".", strings.TrimPrefix(path+"/", top+"/")) // a path in a root has no such prefix
 	if info, err := workdir.Stat(name); err == nil && !info.IsDir() { // opening a FIFO would block
-		return nil, &fs.PathError{Op: "open", Path: path, Err: syscall.ENOTDIR}
+		return dir, &fs.PathError{Op: "open", Path: path, Err: syscall.ENOTDIR}
 	}
 	if create {
 		if err := workdir.MkdirAll(name, 0o777); err != nil {
-			return nil, err
+			return dir, err
 		}
 	}
-	return workdir.OpenRoot(name)
+	dir.Root, err = workdir.OpenRoot(name)
+	return dir, err
 }
 
-// pack omits sockets, FIFOs and devices, and the files that vanish meanwhile.
-func pack(to io.Writer, dir *os.Root) error {
+// pack writes a FIFO in place of a socket, a device or another mount, so the client can report them. It omits the files that
+// vanish meanwhile.
+func (d transferDir) pack(to io.Writer) error {
 	buffered := bufio.NewWriterSize(to, archiveBufferBytes)
 	archive := tar.NewWriter(buffered)
-	if err := packChildren(archive, dir, ""); err != nil {
+	if err := d.packChildren(archive, d.Root, ""); err != nil {
 		return err
 	}
 	return errors.Join(archive.Close(), buffered.Flush())
 }
 
 // packChildren does not use fs.WalkDir, which refuses the names that are not UTF-8.
-func packChildren(archive *tar.Writer, dir *os.Root, prefix string) error {
+func (d transferDir) packChildren(archive *tar.Writer, dir *os.Root, prefix string) error {
 	listing, err := dir.Open(".")
 	if err != nil {
 		return err
@@ -102,20 +128,24 @@ func packChildren(archive *tar.Writer, dir *os.Root, prefix string) error {
 		return err
 	}
 	for _, name := range names {
-		if err := packEntry(archive, dir, name, prefix+name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := d.packEntry(archive, dir, name, prefix+name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	return nil
 }
 
-func packEntry(archive *tar.Writer, dir *os.Root, name, path string) error {
+func (d transferDir) packEntry(archive *tar.Writer, dir *os.Root, name, path string) error {
 	info, err := dir.Lstat(name)
 	if err != nil {
 		return inArchive(path, err)
 	}
 	header := &tar.Header{Name: path, Mode: int64(info.Mode().Perm())}
-	switch info.Mode().Type() {
+	kind := info.Mode().Type()
+	if d.isCovered(path, info.IsDir()) {
+		kind = fs.ModeIrregular
+	}
+	switch kind {
 	case fs.ModeDir:
 		child, err := dir.OpenRoot(name)
 		if err != nil {
@@ -126,7 +156,7 @@ func packEntry(archive *tar.Writer, dir *os.Root, name, path string) error {
 		if err := archive.WriteHeader(header); err != nil {
 			return err
 		}
-		return packChildren(archive, child, path+"/")
+		return d.packChildren(archive, child, path+"/")
 	case fs.ModeSymlink:
 		header.Typeflag = tar.TypeSymlink
 		if header.Linkname, err = dir.Readlink(name); err != nil {
@@ -136,7 +166,8 @@ func packEntry(archive *tar.Writer, dir *os.Root, name, path string) error {
 	case 0:
 		return inArchive(path, packFile(archive, dir, name, header))
 	}
-	return nil
+	header.Typeflag = tar.TypeFifo
+	return archive.WriteHeader(header)
 }
 
 func packFile(archive *tar.Writer, dir *os.Root, name string, header *tar.Header) error {
@@ -172,7 +203,7 @@ func inArchive(path string, err error) error {
 }
 
 // unpack keeps the directory's other files. Each file appears whole or not at all.
-func unpack(dir *os.Root, from io.Reader) error {
+func (d transferDir) unpack(from io.Reader) error {
 	archive := tar.NewReader(bufio.NewReaderSize(from, archiveBufferBytes))
 	for {
 		header, err := archive.Next()
@@ -182,7 +213,10 @@ func unpack(dir *os.Root, from io.Reader) error {
 		if err != nil {
 			return fmt.Errorf("read the archive: %w", err)
 		}
-		if err := unpackEntry(dir, header, archive); err != nil {
+		if d.isCovered(header.Name, header.Typeflag == tar.TypeDir) {
+			return inArchive(header.Name, errCovered)
+		}
+		if err := unpackEntry(d.Root, header, archive); err != nil {
 			return inArchive(header.Name, err)
 		}
 	}
@@ -200,13 +234,14 @@ func unpackEntry(dir *os.Root, header *tar.Header, content io.Reader) error {
 	}
 	defer parent.Close()
 	name := filepath.Base(path)
-	if err := checkReplaceable(parent, name); err != nil {
+	replaced, err := fileToReplace(parent, name)
+	if err != nil {
 		return err
 	}
 	temp := ".upload-" + rand.Text()
 	switch header.Typeflag {
 	case tar.TypeReg:
-		err = createFile(parent, temp, mode, content)
+		err = createFile(parent, temp, mode, replaced, content)
 	case tar.TypeSymlink:
 		err = parent.Symlink(header.Linkname, temp)
 	default:
@@ -221,27 +256,36 @@ func unpackEntry(dir *os.Root, header *tar.Header, content io.Reader) error {
 	return err
 }
 
-// checkReplaceable refuses what `cp` would not overwrite.
-func checkReplaceable(dir *os.Root, name string) error {
+// fileToReplace returns the regular file with this name, or nil. As with tar, it may be read-only, like Git's objects.
+func fileToReplace(dir *os.Root, name string) (fs.FileInfo, error) {
 	info, err := dir.Lstat(name)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil
+		return nil, nil
 	case err != nil:
-		return err
+		return nil, err
 	case info.IsDir():
-		return syscall.EISDIR
+		return nil, syscall.EISDIR
 	case info.Mode().IsRegular():
-		return unix.Access(filepath.Join(dir.Name(), name), unix.W_OK)
+		return info, nil
 	}
-	return nil
+	return nil, nil
 }
 
-func createFile(dir *os.Root, name string, mode fs.FileMode, content io.Reader) error {
+// createFile gives a file that replaces another the mode and the owner of that one, so a private file stays private.
+func createFile(dir *os.Root, name string, mode fs.FileMode, replaced fs.FileInfo, content io.Reader) error {
+	if replaced != nil {
+		mode = 0o600
+	}
 	file, err := dir.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
 		return err
 	}
 	_, err = io.Copy(file, content)
+	if replaced != nil {
+		stat := replaced.Sys().(*syscall.Stat_t)
+		_ = file.Chown(int(stat.Uid), int(stat.Gid)) // only root may give a file away
+		err = errors.Join(err, file.Chmod(replaced.Mode().Perm()))
+	}
 	return errors.Join(err, file.Close())
 }

@@ -11,7 +11,7 @@ import (
 
 func TestAnUploadThatIsCutOffLeavesEachFileOldOrNew(t *testing.T) {
 	names := []string{"a", "b\xff", "dir/c"}
-	directoryWith := func(content []byte) *os.Root {
+	directoryWith := func(content []byte) transferDir {
 		dir, err := os.OpenRoot(t.TempDir())
 		if err != nil {
 			t.Fatal(err)
@@ -22,18 +22,18 @@ func TestAnUploadThatIsCutOffLeavesEachFileOldOrNew(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		return dir
+		return transferDir{dir, nothingIsCovered}
 	}
 	before, after := []byte("old"), bytes.Repeat([]byte("new"), 1000)
 	var archive bytes.Buffer
-	if err := pack(&archive, directoryWith(after)); err != nil {
+	if err := directoryWith(after).pack(&archive); err != nil {
 		t.Fatal(err)
 	}
 	random := rand.New(rand.NewPCG(1, 0))
 	byReplaced := map[int]int{}
 	for range 100 {
 		dir, length := directoryWith(before), random.IntN(archive.Len())
-		_ = unpack(dir, bytes.NewReader(archive.Bytes()[:length]))
+		_ = dir.unpack(bytes.NewReader(archive.Bytes()[:length]))
 		replaced := 0
 		for _, name := range names {
 			content, err := dir.ReadFile(name)

@@ -22,7 +22,7 @@ func newRuntimeConnect(o *options) *cobra.Command {
 				return err
 			}
 			hideName()
-			defer server.Close()
+			defer func() { _ = server.Close() }()
 			if _, err := cmd.OutOrStdout().Write([]byte{'\n'}); err != nil {
 				return err
 			}

@@ -43,23 +43,36 @@ type filesPlan struct {
 
 // planInRoot is for a call whose workdir is the root. Relative paths start from dir.
 func (c filesCall) planInRoot(dir string, creator account) (filesPlan, error) {
-	table, err := mnt.ReadMountinfo("/proc/self/mountinfo")
+	isCovered, err := coveredInRoot()
 	if err != nil {
-		return filesPlan{}, fmt.Errorf("read the mount table: %w", err)
+		return filesPlan{}, err
 	}
 	plan, err := c.plan("/", dir, creator)
 	if err != nil {
 		return filesPlan{}, err
 	}
 	for _, path := range plan.Paths {
-		covers := func(m mnt.Mount) bool {
-			return m.Point != "/" && m.Point != rootfs.GatewayParent && mnt.Within(m.Point, path)
-		}
-		if slices.ContainsFunc(table, covers) { // sandboxd would use what that mount hides from commands
-			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q is outside the root's filesystem", path), "for /run, /etc/hosts and other mounts, use a command")
+		if isCovered(path) {
+			return filesPlan{}, cmdline.Usage(fmt.Errorf("%q is %w", path, errCovered), "for /run, /etc/hosts and other mounts, use a command")
 		}
 	}
 	return plan, nil
+}
+
+var errCovered = errors.New("outside the root's filesystem")
+
+// coveredInRoot returns a test for a path without symlinks that is in another mount. Beneath rootfs.BindDir, such a path
+// leads to what that mount hides from commands.
+func coveredInRoot() (func(path string) bool, error) {
+	table, err := mnt.ReadMountinfo("/proc/self/mountinfo")
+	if err != nil {
+		return nil, fmt.Errorf("read the mount table: %w", err)
+	}
+	return func(path string) bool {
+		return slices.ContainsFunc(table, func(m mnt.Mount) bool {
+			return m.Point != "/" && m.Point != rootfs.GatewayParent && mnt.Within(m.Point, path)
+		})
+	}, nil
 }
 
 // planInWorkdir is for a call whose workdir is another mount, at dir.

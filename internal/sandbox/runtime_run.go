@@ -171,7 +171,7 @@ func (c runtimeCommand) printFilesPlan(makePlan func(string, account) (filesPlan
 	if err != nil {
 		return err
 	}
-	if plan.Denied, err = findDenied(os.Getenv(operationVariable), plan.Paths, dir, as); err != nil {
+	if plan.Denied, err = becomeAndFindDenied(os.Getenv(operationVariable), plan.Paths, dir, as); err != nil {
 		return err
 	}
 	return json.NewEncoder(c.stdout).Encode(plan)

@@ -27,7 +27,7 @@ func (w sdkWorld) withFrameworks(t *testing.T, env ...string) sdkWorld {
 //
 //soak:only sandboxes
 func TestFrameworksPassTheirOwnSuites(t *testing.T) {
-	const suites = "test_pydantic_ai.py test_deepagents.py -rs"
+	const suites = "test_pydantic_ai.py test_deepagents.py test_streams_page.py -rs"
 	w := newRootWorld(t)
 	importImage(t, w.Node, assets.Path(t, "coding-agent", "python.tar"))
 	layer, err := os.ReadFile(assets.Path(t, "coding-agent", "layer.tar"))

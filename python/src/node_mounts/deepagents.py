@@ -21,7 +21,7 @@ from .sandboxes._report import is_truncated
 __all__ = ["NodeMountsBackend"]
 
 # The sandbox chooses the size of a file, and the result is in the caller's memory.
-MAX_DOWNLOAD_BYTES = 256 << 20
+MAX_FILE_BYTES = 256 << 20
 # The scripts below exit with these codes, which none of their programs uses.
 ERRORS: dict[int | None, FileOperationError] = {102: "file_not_found", 113: "permission_denied", 121: "is_directory"}
 
@@ -37,10 +37,11 @@ test -d "$1" && exit 121
 mkdir -p "${1%/*}/" && file=$(readlink -f "$1") || exit 113
 temporary=${file%/*}/.upload-$$
 trap 'rm -f "$temporary"' EXIT
-if test -e "$file"; then
-  test -f "$file" && test -w "$file" && cp -p "$file" "$temporary" || exit 113
-fi
 true >"$temporary" || exit 113
+if test -e "$file"; then
+  test -f "$file" && test -w "$file" && chmod "$(stat -c %a "$file")" "$temporary" || exit 113
+  chown "$(stat -c %u:%g "$file")" "$temporary" 2>/dev/null
+fi
 cat >"$temporary" && test $(wc -c <"$temporary") = "$2" && mv -f "$temporary" "$file"
 """
 
@@ -77,7 +78,7 @@ class NodeMountsBackend(BaseSandbox):
         return [self._download(path) for path in paths]
 
     def _upload(self, path: str, content: bytes) -> str | None:
-        if not _is_valid(path):
+        if not _is_valid(path) or path.endswith(("/", "\n")):  # the script's $(...) would drop a final newline
             return "invalid_path"
         script = f"set -- {shlex.quote(path)} {len(content)}{UPLOAD}"
         result = self._sandbox.commands.run(script, command_timeout=self._timeout, stdin=content)
@@ -91,7 +92,7 @@ class NodeMountsBackend(BaseSandbox):
             for event in process.events():
                 if event.type in output:
                     output[event.type] += event.data
-                if sum(map(len, output.values())) > MAX_DOWNLOAD_BYTES:
+                if sum(map(len, output.values())) > MAX_FILE_BYTES:
                     return FileDownloadResponse(path, error="the file is larger than 256 MiB")
         if error := _error(event.exit_code, output["stderr"].decode(errors="replace")):
             return FileDownloadResponse(path, error=error)

@@ -49,11 +49,11 @@ def check_vacant(destination: Path) -> None:
 
 def too_large(max_bytes: int) -> NodeMountsError:
     remedy = "Pass a higher max_bytes=, or a subdirectory."
-    return invalid_argument("max_bytes", f"the directory has more than {max_bytes} bytes", remedy=remedy)
+    return invalid_argument("max_bytes", f"the directory's archive has more than {max_bytes} bytes", remedy=remedy)
 
 
 def unpack(archive: IO[bytes], destination: Path, max_bytes: int) -> list[str]:
-    """Creates the destination whole or not at all, and returns the symlinks that it omits.
+    """Creates the destination whole or not at all, and returns the entries that it omits.
 
     tarfile's own extraction follows symlinks, and its filters have been bypassed (CVE-2025-4517).
     """
@@ -91,7 +91,7 @@ def _unpack_members(tar: tarfile.TarFile, top: Path, max_bytes: int) -> list[str
             directories[member.name] = path
         elif member.issym() and _stays_inside(member.linkname, len(path.relative_to(top).parts) - 1):
             path.symlink_to(member.linkname)
-        elif member.issym():
+        elif member.issym() or member.isfifo():  # which stands for any other type, and for another mount
             omitted.append(member.name)
         elif member.isreg() and (content := tar.extractfile(member)):
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL

@@ -76,7 +76,7 @@ class AsyncSandbox(SdkSandbox):
 
         See `Sandbox.connect` for details.
         """
-        return await connect(self.commands, port, timeout)
+        return AsyncConnection(await connect(self.commands, port, timeout))
 
     @property
     def workspaces(self) -> Mapping[str, str]:

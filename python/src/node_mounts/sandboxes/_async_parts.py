@@ -89,7 +89,7 @@ class Files(AsyncFilesystem):
     ) -> None:
         """Copies the directory `path` to a local one, which must be new or empty, and stays so after a failure.
 
-        Symlinks that could lead outside the directory are omitted with a `WorkspaceWarning`.
+        Special files, other mounts, and symlinks that could lead outside are omitted with a `WorkspaceWarning`.
         """
         await download_dir(self._commands(), path, destination, max_bytes, timeout)
 

@@ -62,7 +62,7 @@ async def download_dir(commands: Any, path: str, destination: LocalPath, max_byt
         archive.seek(0)
         omitted = await blocking(partial(unpack, archive, Path(destination), max_bytes))
     if omitted:
-        message = f"the download of {path!r} omits {len(omitted)} symlinks that could lead outside it"
-        problem = mount_error("ResultIncomplete", f"{message}, such as {omitted[0]!r}")
-        problem.remedy = "To get them too, call archive()."
+        what = ", ".join(map(repr, omitted[:5])) + (f" and {len(omitted) - 5} more" if omitted[5:] else "")
+        problem = mount_error("ResultIncomplete", f"the download of {path!r} omits {what}")
+        problem.remedy = "These are special files, other mounts, or symlinks that could lead outside the directory."
         warn(problem)

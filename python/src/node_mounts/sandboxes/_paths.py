@@ -50,6 +50,8 @@ class FilesCall:
             self.paths.append(self._query["destination"])
         self.follows_symlink = method not in ("POST", "DELETE")
         self.operation = _OPERATIONS.get(self._action or method, "")
+        if method == "DELETE" and self._query.get("recursive") != "true":
+            self.operation = "unlink"
         self._is_upload = method == "PUT"
         self.creates_files = method == "PUT" or self._action == COPY
 

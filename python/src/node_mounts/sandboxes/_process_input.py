@@ -1,4 +1,4 @@
-"""Sends input to a process. sandboxd has these calls, but the SDK's handles do not offer them."""
+"""Drives a process of either client: its input, which the SDK's handles do not offer, its events and its timeout."""
 
 import asyncio
 import inspect
@@ -57,7 +57,10 @@ class ProcessInput:
             if code in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.INTERNAL):
                 raise BrokenPipeError(f"the process has ended, or its input is closed: {details}") from error
             if code == grpc.StatusCode.DEADLINE_EXCEEDED:
-                raise TimeoutError(f"the process has not taken its input within {timeout:g} seconds") from error
+                message = (
+                    f"the process has not read its input within {timeout:g} seconds, and may get a part of it later"
+                )
+                raise TimeoutError(f"{message}: do not send it again") from error
             if code == grpc.StatusCode.FAILED_PRECONDITION:
                 remedy = "Only a process with pty= has a size, and only one without it has an input to close."
                 raise invalid_argument("pty", str(details), remedy=remedy) from error
@@ -75,7 +78,7 @@ async def each_event(handle: Any) -> AsyncIterator[Any]:
 
 
 class OverdueError(Exception):
-    pass
+    """`closing_after` has closed the process."""
 
 
 @contextmanager

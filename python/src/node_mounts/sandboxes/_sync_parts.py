@@ -79,7 +79,7 @@ class Files(Filesystem):
     ) -> None:
         """Copies the directory `path` to a local one, which must be new or empty, and stays so after a failure.
 
-        Symlinks that could lead outside the directory are omitted with a `WorkspaceWarning`.
+        Special files, other mounts, and symlinks that could lead outside are omitted with a `WorkspaceWarning`.
         """
         run_blocking(download_dir(self._commands(), path, destination, max_bytes, timeout))
 

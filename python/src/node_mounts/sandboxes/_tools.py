@@ -3,8 +3,9 @@
 import shlex
 from typing import Any
 
+from .._errors import mount_error
 from ._process_input import each_event
-from ._runtime import PROGRAM_VARIABLE, split_error
+from ._runtime import PROGRAM_VARIABLE, USAGE_ERROR, split_error
 from ._sdk import result_of
 
 # A tool's errors are one line, but code in the sandbox can write there too.
@@ -22,10 +23,12 @@ class Tool:
         self._process = process
         self._events = each_event(process)
         self._stderr = b""
+        self._has_succeeded = False
 
     @classmethod
     async def start(cls, commands: Any, timeout: float, *arguments: str) -> "Tool":
-        command = f'exec "${PROGRAM_VARIABLE}" runtime {shlex.join(arguments)}'
+        # The shell stays, because the launcher's own child is killed even after it has left the command's group.
+        command = f'"${PROGRAM_VARIABLE}" runtime {shlex.join(arguments)}; exit'
         return cls(await result_of(commands.start(command, timeout, cwd="/")))
 
     async def read(self) -> bytes:
@@ -35,9 +38,17 @@ class Tool:
                 return bytes(event.data)
             if event.type == "stderr":
                 self._stderr = (self._stderr + event.data)[:MAX_ERROR_BYTES]
-            elif event.type == "exit" and event.exit_code != 0:
+            elif event.type == "exit" and event.exit_code == 0:
+                self._has_succeeded = True
+            elif event.type == "exit":
                 message, _ = split_error(self._stderr.decode(errors="replace"))
+                if event.exit_code == USAGE_ERROR:
+                    problem = mount_error("RuntimeUnsupported", f"this Pod's image lacks a command: {message}")
+                    problem.remedy = "Give the pool the node-mounts image of this client's version."
+                    raise problem
                 raise ToolError(message or f"its process has exited with {event.exit_code}")
+        if not self._has_succeeded:
+            raise ToolError("an earlier read has failed")
         return b""
 
     async def write(self, data: bytes, timeout: float) -> None:

@@ -5,12 +5,14 @@ import hashlib
 import inspect
 import os
 import random
+import tarfile
 
 import pytest
 from k8s_agent_sandbox.models import PtySize
 from lab import OPTIONS, POOL
 from node_mounts import CommandTimeoutError, InvalidArgumentError, WaitTimeoutError, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
+from node_mounts.sandboxes._tools import Tool
 
 
 async def result(call):
@@ -94,12 +96,16 @@ async def check_directories(sandbox, local):
     await result(files.download_dir("a b/c", local / "copy"))
     assert tree(local / "copy") == tree(source)
 
-    await result(sandbox.commands.run("cd 'a b'; mkfifo fifo; ln -s /home/keys keys; chmod 444 c/large"))
+    await result(sandbox.commands.run("chmod 400 'a b/c/-n'"))
+    await result(files.upload_dir(source, "a b/c"))
+    assert (await result(sandbox.commands.run("stat -c %a 'a b/c/-n'"))).stdout == "400\n"
+
+    await result(sandbox.commands.run("cd 'a b'; mkfifo fifo; ln -s /home/keys keys; chmod 444 c/large; chmod 555 c/empty"))
     with pytest.warns(WorkspaceWarning, match="'keys'"):
         await result(files.download_dir("a b", local / "more"))
     assert os.listdir(local / "more") == ["c"]
     for error, call in (
-        (PermissionError, lambda: files.upload_dir(source, "a b/c")),
+        (PermissionError, lambda: files.upload_dir(source, "a b/c/empty")),
         (PermissionError, lambda: files.write("a b/c/large", "")),
         (NotADirectoryError, lambda: files.upload_dir(source, "a b/c/large")),
         (FileNotFoundError, lambda: files.upload_dir(local / "missing")),
@@ -128,12 +134,34 @@ async def check_connection(sandbox):
     assert response.partition(b"\r\n\r\n")[2] == b"".join(b"%d\n" % n for n in range(1, 500001))
 
 
+async def check_interruptions(sandbox):
+    upload = await Tool.start(sandbox.commands, 60, "unpack", "/home/app/cut")
+    member = tarfile.TarInfo("large")
+    member.size = 9 << 20
+    await upload.write(member.tobuf() + bytes(2 << 20), 60)
+    await sandbox.commands.run("until ls -A cut | grep upload; do sleep 0.1; done")
+    await upload.close()
+    await sandbox.commands.run("while ls -A cut | grep .; do sleep 0.1; done")
+
+    async with await sandbox.connect(3000) as connection:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(connection.read(), 0.1)
+        await connection.write(b"GET /numbers HTTP/1.0\r\n\r\n")
+        assert (await connection.read()).startswith(b"HTTP/1.")
+    async with await sandbox.connect(3000) as connection:
+        reading = asyncio.create_task(connection.read())
+        await asyncio.sleep(0)
+    with pytest.raises(ConnectionAbortedError):
+        await reading
+
+
 async def check_all(sandboxes, user, local):
     sandbox = await result(sandboxes.create_sandbox(POOL, **user.call))
     for check in (check_input, check_pipe, check_terminal):
         await check(sandbox.commands)
     await check_directories(sandbox, local)
     await check_connection(sandbox)
+    return sandbox
 
 
 def test_blocking_commands_take_input(ada, tmp_path):
@@ -144,6 +172,6 @@ def test_blocking_commands_take_input(ada, tmp_path):
 def test_asyncio_commands_take_input(ada, tmp_path):
     async def main():
         async with AsyncSandboxClient(**OPTIONS) as sandboxes:
-            await check_all(sandboxes, ada, tmp_path)
+            await check_interruptions(await check_all(sandboxes, ada, tmp_path))
 
     asyncio.run(main())

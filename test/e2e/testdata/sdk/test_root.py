@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from lab import KEYS, OPTIONS, POOL, kubectl, output, until
-from node_mounts import InvalidArgumentError, Root, WorkspaceBusyError
+from node_mounts import InvalidArgumentError, Root, WorkspaceBusyError, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient
 from roots import IS_GVISOR, changes, compare_with_own_container, create, image, own_sandbox, root_of
 
@@ -128,5 +128,10 @@ def test_commands_and_files_belong_to_the_images_user(sandboxes, ada, tmp_path):
     sandbox.files.upload_dir(tmp_path, "/models/uploaded")
     with pytest.raises(PermissionError, match="app/VERSION"):
         sandbox.files.upload_dir(tmp_path, "/srv")
+    with pytest.warns(WorkspaceWarning, match="'hosts'"):
+        sandbox.files.download_dir("/etc", tmp_path / "etc")
+    (tmp_path / "var/run").mkdir(parents=True)
+    with pytest.raises(OSError, match="outside the root"):
+        sandbox.files.upload_dir(tmp_path / "var", "/var")
     sandbox.files.copy("/srv", "/models/copy")
     assert output(sandbox, "echo $(stat -c %u new new/file */app/VERSION weights)", cwd="/models") == "70 70 70 70 0"

@@ -77,8 +77,10 @@ def test_each_button_works_and_hostile_text_stays_text(page, ada):
     expect(newest.locator("ins").last).to_have_text("+first")
 
     page.get_by_text("Best of three").click()
+    page.get_by_label("Attempt 2").fill("echo 42 | tee answer >~/answer")
     assert "Attempt 2 passed" in click(page, "Try all")
     expect(newest.locator("ins").last).to_have_text("+42")
+    assert run(page, "cat ~/answer").endswith("\n42")
     assert ada.workspaces() == {original, f"home-{original}"}
 
     click(page, "Fork", page.locator("article", has_text="echo second"))
@@ -144,7 +146,6 @@ def test_a_terminal_and_a_preview_outlive_sleep_and_undo(page):
     expect(screen).to_contain_text("42nd")
     expect(heading).to_have_text("Two")  # only the server's WebSocket can have caused that
     run(page, "git status --short")
-    page.screenshot(path=os.environ["SCREENSHOT"], full_page=True)
 
     until(lambda: not claims())
     with page.expect_response(lambda response: response.url.endswith(":8001/")) as reloaded:
@@ -154,6 +155,18 @@ def test_a_terminal_and_a_preview_outlive_sleep_and_undo(page):
     expect(type_into_terminal(page, "cat ~/note\n")).to_contain_text("kept")
     assert "livereload" in click(page, "Undo", page.locator("article", has_text="git status"))
     expect(heading).to_have_text("One")
+    page.once("dialog", lambda dialog: dialog.accept())
+    click(page, "Delete")
+
+
+def test_the_guides_screenshot_shows_a_turn_a_terminal_and_a_preview(page):
+    log_in(page, "ada")
+    click(page, "New conversation")
+    run(page, "echo '<h1>Inflection</h1>' >index.html")
+    run(page, "echo '<p>One hero, two heroes.</p>' | tee -a index.html")
+    expect(open_preview(page)).to_have_text("Inflection")
+    expect(type_into_terminal(page, "git status --short\n")).to_contain_text("?? index.html")
+    page.screenshot(path=os.environ["SCREENSHOT"], full_page=True)
     page.once("dialog", lambda dialog: dialog.accept())
     click(page, "Delete")
 
