@@ -42,6 +42,7 @@ NOT_FOLLOWED = {
     "The workspace stores the files": "only OpenAI's SDK calls this method",
     "An archive would replace newer files": "only OpenAI's SDK calls this method",
     "Pass the awaited result of": "every test of the adapter makes this call",
+    "Pass the result of SandboxClient": "every test of the adapter makes this call",
     "Omit root=": "every test of the adapter omits it",
     "Pass a Secret or a Bucket": "every test of the adapter passes a Secret",
 }
