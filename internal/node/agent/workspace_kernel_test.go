@@ -305,6 +305,9 @@ func TestAReaderOfAnEvictedImageGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	mustKeepOnly(p)
 	mustMount(p, m)
 	mustRead(p, "w/file", "content")
+	if !n.Overlay.Disk.HasRoom(2 * mebibyte) {
+		t.Error("the restore's cached packs have left too little for the journal")
+	}
 }
 
 // A process of the previous Pod can keep the image mounted in the same way, until that Pod has exited.

@@ -18,6 +18,10 @@ import (
 // maxCachedDirs limits the directories of a PackCache, each of which costs a read of its head every hour.
 const maxCachedDirs = 256
 
+// headroom is how many bytes a PackCache leaves for the agent's journal, even on a disk that may be filled. It also covers
+// the writes that are reserved but not made yet.
+const headroom = 16 << 20
+
 // PackCache keeps what the node has read or written of packs on its disk, also for the next agent. Each directory of the
 // store has its own files there, so a Pod reaches only those of the directories whose records it may read. The least
 // recently used directory is evicted first. It is safe for concurrent use.
@@ -185,7 +189,7 @@ func (n namespaceCache) OpenFile(name string, flag int) (*os.File, error) {
 // Reserve evicts only other packs, which are the least valuable of what the node caches.
 func (n namespaceCache) Reserve(name string, bytes int64) bool {
 	c, dir := n.cache, n.directoryOf(name)
-	for !c.disk.HasRoom(bytes) {
+	for !c.disk.HasRoom(bytes + headroom) {
 		if !c.evictOldestExcept(dir) {
 			return false
 		}
