@@ -79,7 +79,7 @@ git apply --numstat --apply ../fix.patch; "$VENV/bin/python" -m pytest -q`),
 	})
 	t.Run("a wheel and a Git URL install the client", func(t *testing.T) {
 		r.do(t, otherInstallations)
-		for _, requirement := range []string{"/tmp/$(echo *.whl)[sandboxes]", "node-mounts[sandboxes] @ git+file:///tmp/node-mounts.git#subdirectory=python"} {
+		for _, requirement := range []string{"/tmp/$(echo *.whl)[sandboxes]", "node-mounts[sandboxes] @ git+file://localhost/tmp/node-mounts.git#subdirectory=python"} {
 			if out := r.do(t, `REQUIREMENT="`+requirement+`"`+runInstalled); !strings.HasSuffix(out, codeBlocks(t, agentSandboxPage, "text")[0]+"\n") {
 				t.Errorf("with %s, the example prints:\n%s", requirement, out)
 			}

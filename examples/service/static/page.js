@@ -167,8 +167,9 @@ function showTerminal() {
 
 async function deleteConversation() {
   if (!confirm(`Delete ${selected} and its forks, with all files?`)) return;
-  await request("DELETE", selectedPath());
-  await select("");
+  const path = selectedPath();
+  await select(""); // or the terminal would report the loss of its sandbox
+  await request("DELETE", path);
 }
 
 function onSubmit(form, action) {
