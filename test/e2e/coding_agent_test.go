@@ -20,9 +20,12 @@ with SandboxClient(**options) as sandboxes, Client(**options) as mounts:
     print(sandbox.commands.run("../.git/venv/bin/python -c 'import inflection; print(inflection.__file__)'", cwd="/home/try/docs").stdout)
 END`
 
-// otherInstallations copies our wheel and a Git repository of this commit into the service's Pod.
+// otherInstallations copies our wheel and a Git repository of this commit into the service's Pod. The repository
+// is no shallow clone, because pip's partial clone of one never ends.
 const otherInstallations = `
-git clone -q --bare --depth 1 "file://$REPOSITORY" node-mounts.git
+git init -q --bare node-mounts.git; mkdir committed; git -C "$REPOSITORY" archive HEAD | tar -C committed -x
+git --git-dir=node-mounts.git --work-tree=committed add --all --force
+git --git-dir=node-mounts.git --work-tree=committed -c user.name=test -c user.email=test@example.com commit -qm all
 cp "$VENV"/*.whl .
 tar -cf - node-mounts.git ./*.whl | kubectl -n coding-agent exec -i service -- tar -C /tmp -xof -
 `
