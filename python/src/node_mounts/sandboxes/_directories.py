@@ -12,7 +12,7 @@ from .._errors import mount_error, timeout_error, warn
 from ._archive import check_vacant, pack, too_large, unpack
 from ._file_errors import transfer_error
 from ._process_input import CHUNK_BYTES, OverdueError, closing_after
-from ._runtime import Runtime
+from ._runtime import PREPARE_TIMEOUT, Runtime
 from ._tools import Tool, ToolError
 
 # The default limit of a download. A sandbox chooses the size of its files, and the result is on the caller's disk.
@@ -24,7 +24,7 @@ LocalPath = str | os.PathLike[str]
 @asynccontextmanager
 async def _transfer(commands: Any, name: str, path: str, timeout: float) -> AsyncIterator[Tool]:
     runtime: Runtime = commands._runtime
-    tool = await Tool.start(commands, timeout, name, "--", await runtime.resolve(path))
+    tool = await Tool.start(commands, PREPARE_TIMEOUT, name, "--", await runtime.resolve(path))
     try:
         with closing_after(timeout, tool.close, runtime.session.transport.repeat):
             yield tool
