@@ -10,6 +10,9 @@ from ._sdk import result_of
 
 # A tool's errors are one line, but code in the sandbox can write there too.
 MAX_ERROR_BYTES = 8 << 10
+# When a stream is closed, sandboxd kills the command's descendants and its group. An upload must outlive that to delete
+# its partial file. So it starts as an orphan, which reports its exit status through a pipe, and it leaves the group.
+ORPHAN = 'exec 3<&0; status=$( ( ( {tool} <&3; echo $? ) & ) ); exit "${{status:-1}}"'
 
 
 class ToolError(Exception):
@@ -27,8 +30,8 @@ class Tool:
 
     @classmethod
     async def start(cls, commands: Any, timeout: float, *arguments: str) -> "Tool":
-        # The shell stays, because the launcher's own child is killed even after it has left the command's group.
-        command = f'"${PROGRAM_VARIABLE}" runtime {shlex.join(arguments)}; exit'
+        tool = f'"${PROGRAM_VARIABLE}" runtime {shlex.join(arguments)}'
+        command = ORPHAN.format(tool=tool) if arguments[0] == "unpack" else f"exec {tool}"
         return cls(await result_of(commands.start(command, timeout, cwd="/")))
 
     async def read(self) -> bytes:

@@ -137,13 +137,14 @@ async def check_connection(sandbox):
 
 
 async def check_interruptions(sandbox):
-    upload = await Tool.start(sandbox.commands, 60, "unpack", "/home/app/cut")
     member = tarfile.TarInfo("large")
     member.size = 9 << 20
-    await upload.write(member.tobuf() + bytes(2 << 20), 60)
-    await sandbox.commands.run("until ls -A cut | grep upload; do sleep 0.1; done")
-    await upload.close()
-    await sandbox.commands.run("while ls -A cut | grep .; do sleep 0.1; done")
+    for _ in range(20):  # sandboxd's kill is a race
+        upload = await Tool.start(sandbox.commands, 60, "unpack", "/home/app/cut")
+        await upload.write(member.tobuf() + bytes(2 << 20), 60)
+        await sandbox.commands.run("until ls -A cut | grep upload; do sleep 0.1; done")
+        await upload.close()
+        await sandbox.commands.run("while ls -A cut | grep .; do sleep 0.1; done")
 
     async with await sandbox.connect(3000) as connection:
         with pytest.raises(TimeoutError):
