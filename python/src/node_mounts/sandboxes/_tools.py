@@ -11,7 +11,8 @@ from ._sdk import result_of
 # A tool's errors are one line, but code in the sandbox can write there too.
 MAX_ERROR_BYTES = 8 << 10
 # When a stream is closed, sandboxd kills the command's descendants and its group. An upload must outlive that to delete
-# its partial file. So it starts as an orphan, which reports its exit status through a pipe, and it leaves the group.
+# its partial file. So it leaves the group, and starts in a background subshell whose parent exits at once. The job
+# gets its input as descriptor 3, because sh replaces its stdin, and it prints the exit status for $( ).
 ORPHAN = 'exec 3<&0; status=$( ( ( {tool} <&3; echo $? ) & ) ); exit "${{status:-1}}"'
 
 

@@ -68,13 +68,15 @@ async def check_terminal(commands):
     await result(process.write("stty size\n"))
     assert await screen.until("24 80") is None
     await result(process.resize(PtySize(cols=132, rows=50)))
-    interruptible = 'trap "echo $((6 * 9))th; exit" INT; echo $((6 * 7))nd; for _ in $(seq 600); do sleep 0.1; done; echo $((6 * 9))'
+    # The shell computes the numbers, so the terminal's echo of this line does not contain them.
+    on_interrupt = 'trap "echo caught $((6 * 9)); exit" INT'
+    interruptible = f"{on_interrupt}; echo $((6 * 7))nd; for _ in $(seq 600); do sleep 0.1; done; echo missed $((6 * 9))"
     await result(process.write(f"stty size; sh -c '{interruptible}'\n"))
     assert await screen.until("42nd") is None
     assert "50 132" in screen.text
     await result(process.write("\x03"))  # gVisor does not echo it
     assert await screen.until("54") is None
-    assert "54th" in screen.text
+    assert "caught 54" in screen.text
     await result(process.write("exit 7\n"))
     assert await screen.until(None) == 7
 
