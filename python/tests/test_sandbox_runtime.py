@@ -96,6 +96,20 @@ def test_a_command_reports_the_loss_of_its_own_pod(outcome: ExecutionResult | Ba
         asyncio.run(EvictedRuntime(outcome).run("sleep 1000", 60, 30, None, []))
 
 
+class TerminatedRuntime(EvictedRuntime):
+    """Is closed during the first command, which then ends with `outcome`."""
+
+    async def _execute(self, *_: Any, **__: Any) -> ExecutionResult:
+        await self.close()
+        raise cast(BaseException, self._outcome)
+
+
+@pytest.mark.parametrize("outcome", [sdk_error(grpc.StatusCode.CANCELLED), asyncio.CancelledError()])
+def test_a_command_reports_that_its_own_program_has_terminated_the_sandbox(outcome: BaseException) -> None:
+    with pytest.raises(MountError, match=r"CommandInterrupted.*this program has terminated the sandbox"):
+        asyncio.run(TerminatedRuntime(outcome).run("sleep 1000", 60, None, None, []))
+
+
 def test_a_cancelled_task_stays_cancelled_when_its_pod_is_lost() -> None:
     async def main() -> None:
         task = asyncio.current_task()

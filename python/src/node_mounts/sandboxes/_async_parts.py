@@ -146,7 +146,7 @@ class _Process(AsyncProcessHandle):
         except asyncio.CancelledError as error:
             if is_closed_locally(error):
                 self._release()
-                await self._monitor.raise_if_lost()
+                await self._monitor.raise_if_interrupted(error)
             raise
         finally:
             stop_monitor()

@@ -1,11 +1,11 @@
 """Connects to a server in a sandbox, through sandboxd. internal/sandbox/runtime_connect.go is the other side."""
 
 import asyncio
-from typing import Any, Self
+from typing import Self
 
 from .._errors import invalid_argument, plain_text
 from .._sync import run_blocking
-from ._tools import Tool, ToolError
+from ._tools import AnyCommands, Tool, ToolError
 
 MAX_PORT = 65535
 
@@ -95,7 +95,7 @@ class Connection:
         self.close()
 
 
-async def connect(commands: Any, port: int, timeout: float) -> _Stream:
+async def connect(commands: AnyCommands, port: int, timeout: float) -> _Stream:
     if type(port) is not int or not 0 < port <= MAX_PORT:
         raise invalid_argument("port", f"{port!r} is not a number from 1 to {MAX_PORT}")
     tool = await Tool.start(commands, timeout, "connect", str(port))

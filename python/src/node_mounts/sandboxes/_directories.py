@@ -6,14 +6,13 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any
 
 from .._errors import mount_error, timeout_error, warn
 from ._archive import check_vacant, pack, too_large, unpack
 from ._file_errors import transfer_error
 from ._process_input import CHUNK_BYTES, OverdueError, closing_after
-from ._runtime import PREPARE_TIMEOUT, Runtime
-from ._tools import Tool, ToolError
+from ._runtime import PREPARE_TIMEOUT
+from ._tools import AnyCommands, Tool, ToolError
 
 # The default limit of a download. A sandbox chooses the size of its files, and the result is on the caller's disk.
 MAX_DOWNLOAD_BYTES = 1 << 30
@@ -22,9 +21,11 @@ LocalPath = str | os.PathLike[str]
 
 
 @asynccontextmanager
-async def _transfer(commands: Any, name: str, path: str, timeout: float) -> AsyncIterator[Tool]:
-    runtime: Runtime = commands._runtime
-    tool = await Tool.start(commands, PREPARE_TIMEOUT, name, "--", await runtime.resolve(path))
+async def _transfer(
+    commands: AnyCommands, name: str, path: str, timeout: float, *, as_orphan: bool = False
+) -> AsyncIterator[Tool]:
+    runtime = commands._runtime
+    tool = await Tool.start(commands, PREPARE_TIMEOUT, name, "--", await runtime.resolve(path), as_orphan=as_orphan)
     try:
         with closing_after(timeout, tool.close, runtime.session.transport.repeat):
             yield tool
@@ -36,12 +37,12 @@ async def _transfer(commands: Any, name: str, path: str, timeout: float) -> Asyn
         await tool.close()
 
 
-async def upload_dir(commands: Any, source: LocalPath, path: str, timeout: float) -> None:
+async def upload_dir(commands: AnyCommands, source: LocalPath, path: str, timeout: float) -> None:
     blocking = commands._runtime.session.transport.blocking
     with TemporaryFile() as archive:
         await blocking(partial(pack, Path(source), archive))  # a local problem then changes nothing in the sandbox
         archive.seek(0)
-        async with _transfer(commands, "unpack", path, timeout) as tool:
+        async with _transfer(commands, "unpack", path, timeout, as_orphan=True) as tool:
             with suppress(BrokenPipeError):  # the tool's exit shows why it has stopped reading
                 while chunk := await blocking(partial(archive.read, CHUNK_BYTES)):
                     await tool.write(chunk, timeout)
@@ -50,7 +51,9 @@ async def upload_dir(commands: Any, source: LocalPath, path: str, timeout: float
                 pass
 
 
-async def download_dir(commands: Any, path: str, destination: LocalPath, max_bytes: int, timeout: float) -> None:
+async def download_dir(
+    commands: AnyCommands, path: str, destination: LocalPath, max_bytes: int, timeout: float
+) -> None:
     blocking = commands._runtime.session.transport.blocking
     await blocking(partial(check_vacant, Path(destination)))
     with TemporaryFile() as archive:

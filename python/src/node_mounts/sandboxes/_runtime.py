@@ -240,7 +240,7 @@ class Runtime:
                 raise await interruption(self.session, pod["metadata"]["uid"]) from error
             if isinstance(error, RuntimeError):
                 await self._raise_if_known(error, pod, timeout)
-                await self.raise_if_interrupted(error, pod)
+            await self.raise_if_interrupted(error, pod)
             raise
 
     async def _try(
@@ -301,8 +301,11 @@ class Runtime:
         """Makes the next command look up the sandbox's Pod and its token again."""
         self._is_connected = False
 
-    async def raise_if_interrupted(self, error: RuntimeError, pod: Json) -> None:
-        """Replaces the SDK's error for a connection that has broken while a command ran in this Pod."""
+    async def raise_if_interrupted(self, error: RuntimeError | asyncio.CancelledError, pod: Json) -> None:
+        """Replaces the SDK's error for a connection that has broken or was closed while a command ran in this Pod."""
+        if self._is_closed and is_closed_locally(error):
+            message = "this program has terminated the sandbox, or closed its connection, during a command"
+            raise mount_error("CommandInterrupted", message) from error
         cause = error.__cause__
         if isinstance(cause, grpc.RpcError) and cause.code() == grpc.StatusCode.UNAVAILABLE:
             self._is_connected = False
@@ -404,7 +407,7 @@ class ContainerMonitor:
         """Raises CommandInterrupted if the end of its Pod has ended the process."""
         await check_exit(self._runtime.session, self._pod["metadata"]["uid"], exit_code)
 
-    async def raise_if_interrupted(self, error: RuntimeError) -> None:
+    async def raise_if_interrupted(self, error: RuntimeError | asyncio.CancelledError) -> None:
         """Replaces the SDK's error if the process has lost its connection or its container."""
         await self._runtime.raise_if_interrupted(error, self._pod)
         await self.raise_if_lost()

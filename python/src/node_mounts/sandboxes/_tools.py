@@ -1,11 +1,11 @@
 """Starts a command of node-mounts-sandbox that streams data, through either kind of `Commands`."""
 
 import shlex
-from typing import Any
+from typing import Any, Protocol
 
 from .._errors import mount_error
 from ._process_input import each_event
-from ._runtime import PROGRAM_VARIABLE, USAGE_ERROR, split_error
+from ._runtime import PROGRAM_VARIABLE, USAGE_ERROR, Runtime, split_error
 from ._sdk import result_of
 
 # A tool's errors are one line, but code in the sandbox can write there too.
@@ -14,6 +14,15 @@ MAX_ERROR_BYTES = 8 << 10
 # its partial file. So it leaves the group, and starts in a background subshell whose parent exits at once. The job
 # gets its input as descriptor 3, because sh replaces its stdin, and it prints the exit status for $( ).
 ORPHAN = 'exec 3<&0; status=$( ( ( {tool} <&3; echo $? ) & ) ); exit "${{status:-1}}"'
+
+
+class AnyCommands(Protocol):
+    """The `Commands` of either client."""
+
+    _runtime: Runtime
+
+    def start(self, command: str, timeout: float, *, cwd: str) -> Any:
+        """Returns the handle of a process, or an awaitable for it."""
 
 
 class ToolError(Exception):
@@ -30,9 +39,9 @@ class Tool:
         self._has_succeeded = False
 
     @classmethod
-    async def start(cls, commands: Any, timeout: float, *arguments: str) -> "Tool":
+    async def start(cls, commands: AnyCommands, timeout: float, *arguments: str, as_orphan: bool = False) -> "Tool":
         tool = f'"${PROGRAM_VARIABLE}" runtime {shlex.join(arguments)}'
-        command = ORPHAN.format(tool=tool) if arguments[0] == "unpack" else f"exec {tool}"
+        command = ORPHAN.format(tool=tool) if as_orphan else f"exec {tool}"
         return cls(await result_of(commands.start(command, timeout, cwd="/")))
 
     async def read(self) -> bytes:

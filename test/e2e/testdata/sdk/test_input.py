@@ -142,7 +142,7 @@ async def check_interruptions(sandbox):
     member = tarfile.TarInfo("large")
     member.size = 9 << 20
     for _ in range(20):  # sandboxd's kill is a race
-        upload = await Tool.start(sandbox.commands, 60, "unpack", "/home/app/cut")
+        upload = await Tool.start(sandbox.commands, 60, "unpack", "/home/app/cut", as_orphan=True)
         await upload.write(member.tobuf() + bytes(2 << 20), 60)
         await sandbox.commands.run("until ls -A cut | grep upload; do sleep 0.1; done")
         await upload.close()
@@ -160,6 +160,28 @@ async def check_interruptions(sandbox):
         await reading
 
 
+async def check_termination(sandbox):
+    """Another thread or task terminates the sandbox during a command, one with input, and a started process."""
+    commands = sandbox.commands
+
+    def in_background(work):
+        is_async = inspect.iscoroutinefunction(commands.run)
+        return asyncio.create_task(work if is_async else asyncio.to_thread(asyncio.run, work))
+
+    async def run(command, **options):
+        return await result(commands.run(command, **options))
+
+    calls = [
+        in_background(run("touch one; sleep 1000")),
+        in_background(run("touch two; sleep 1000", stdin="input")),
+        in_background(Screen(await result(commands.start("sleep 1000"))).until(None)),
+    ]
+    await in_background(run("until test -e one -a -e two; do sleep 0.1; done"))
+    await result(sandbox.terminate())
+    errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert [getattr(error, "reason", error) for error in errors] == ["CommandInterrupted"] * 3
+
+
 async def check_all(sandboxes, user, local):
     sandbox = await result(sandboxes.create_sandbox(POOL, **user.call))
     for check in (check_input, check_pipe, check_terminal):
@@ -170,13 +192,18 @@ async def check_all(sandboxes, user, local):
 
 
 def test_blocking_commands_take_input(ada, tmp_path):
-    with SandboxClient(**OPTIONS) as sandboxes:
-        asyncio.run(check_all(sandboxes, ada, tmp_path))
+    async def main():
+        with SandboxClient(**OPTIONS) as sandboxes:
+            await check_termination(await check_all(sandboxes, ada, tmp_path))
+
+    asyncio.run(main())
 
 
 def test_asyncio_commands_take_input(ada, tmp_path):
     async def main():
         async with AsyncSandboxClient(**OPTIONS) as sandboxes:
-            await check_interruptions(await check_all(sandboxes, ada, tmp_path))
+            sandbox = await check_all(sandboxes, ada, tmp_path)
+            await check_interruptions(sandbox)
+            await check_termination(sandbox)
 
     asyncio.run(main())
