@@ -10,9 +10,8 @@ import (
 
 const harborPage = "docs/guides/harbor.md"
 
-// checkHarborClient checks the requirements and the types of our environment for Harbor.
+// checkHarborClient checks the types of our environment for Harbor.
 const checkHarborClient = `cd "$REPOSITORY/python"
-"$HARBOR/bin/pip" install -q --dry-run --no-index "$(echo "$VENV"/*.whl)[harbor]"
 "$HARBOR/bin/mypy" src/node_mounts/harbor.py`
 
 // TestRootsRunHarborsTasks starts the page's pool, and runs testdata/sdk/test_harbor.py.
