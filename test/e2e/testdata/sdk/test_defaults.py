@@ -42,7 +42,7 @@ async def opened(Client, **options):
 
 
 async def run(sandbox, command):
-    result = await do(sandbox.commands.run(command))
+    result = await do(sandbox.commands.run(command, timeout=600))  # gVisor can take minutes to fill a workspace
     assert result.exit_code == 0, result
     return result.stdout.strip()
 
@@ -243,9 +243,10 @@ async def test_a_secret_stays_withdrawn_until_a_call_mounts_it(Client, ada):
 
 @both_clients
 async def test_a_timeout_keeps_the_output(Client, ada):
-    command = "seq 1000000; printf partial >&2; sleep 1000 & sleep 1000"
+    command = "cat numbers; printf partial >&2; sleep 1000 & sleep 1000"
     async with opened(Client) as client:
         sandbox = await do(client.create_sandbox(POOL, **ada.call))
+        await run(sandbox, "seq 1000000 >numbers")  # under gVisor, this alone can outlast the timeout
         result = await do(sandbox.commands.run(command, command_timeout=8))
         assert (result.timed_out, result.exit_code) == (True, 124)
         assert result.stdout.startswith("1\n2\n") and result.stdout.endswith("\n1000000\n")
