@@ -98,6 +98,7 @@ func (c twoNodes) newService(t *testing.T) service {
 			tag(t, w.Node, agentImage, releasedImage)
 		}
 		c.first.agentSandbox(t)
+		r.do(t, "kubectl create secret generic ada-keys -n "+runtimes) // the page expects the quickstart's
 		r.follow(t, pythonPage, "2. Give your service its rights")
 	}
 	return service{c, r.saveKubeconfig(t, "assistants", "service")}
