@@ -336,8 +336,9 @@ func TestAPowerCutDuringARewindLosesNeitherState(t *testing.T) {
 		for range rand.IntN(30) {
 			headOf(n)
 		}
-		root.cutPower()
+		// The store goes first. The agent outlives the cut, and would otherwise commit its disk's EIO as the rewind's result.
 		claim.cutPower()
+		root.cutPower()
 		rebootDisks(t, p, root, claim)
 		startAgain(p)
 		rewind := awaitRewind(p)
