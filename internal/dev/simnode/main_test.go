@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // victimEnv makes the test binary a program that makes a node, prints which
@@ -140,12 +142,29 @@ func at(t *testing.T, ms []mnt.Mount, err error, point string) []mnt.Mount {
 	return slices.DeleteFunc(ms, func(m mnt.Mount) bool { return m.Point != point })
 }
 
-// ownMounts counts the mounts of this process's namespace.
+// ownMounts counts the mounts of this process's namespace, except those on /proc/PID/cgroup.
 func ownMounts(t *testing.T) int {
+	t.Helper()
+	all, cgroups := countMounts(t)
+	return all - cgroups
+}
+
+// awaitNoCgroupMounts waits, because Linux 7.3 detaches a mount in /proc/PID only a moment after the process is reaped.
+func awaitNoCgroupMounts(t *testing.T) {
+	t.Helper()
+	await.Until(t, "the removal of the mounts on /proc/PID/cgroup", func() bool {
+		_, cgroups := countMounts(t)
+		return cgroups == 0
+	})
+}
+
+var cgroupMountPoint = regexp.MustCompile(` /proc/\d+/cgroup `)
+
+func countMounts(t *testing.T) (all, cgroups int) {
 	t.Helper()
 	data, err := os.ReadFile("/proc/self/mountinfo")
 	check(t, err)
-	return strings.Count(string(data), "\n")
+	return strings.Count(string(data), "\n"), len(cgroupMountPoint.FindAll(data, -1))
 }
 
 // awaitEnd waits until the process behind pidfd has ended.

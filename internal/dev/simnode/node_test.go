@@ -100,6 +100,7 @@ func TestCloseLeavesTheMountTableAsItWas(t *testing.T) {
 		t.Error("the test has not mounted what it means to")
 	}
 	check(t, n.Close())
+	awaitNoCgroupMounts(t)
 	if after := ownMounts(t); after != before {
 		table, _ := os.ReadFile("/proc/self/mountinfo")
 		t.Errorf("%d mounts before, %d after:\n%s", before, after, table)
@@ -160,6 +161,7 @@ func TestTheCgroupOfAContainerIsSeenByTheAgentAlone(t *testing.T) {
 	}
 	check(t, c.Stop())
 	check(t, pause.Stop())
+	awaitNoCgroupMounts(t)
 	if after := ownMounts(t); after != before {
 		t.Errorf("%d mounts before the containers, %d after", before, after)
 	}
