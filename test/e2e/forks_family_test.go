@@ -71,7 +71,7 @@ type member struct {
 	at      *place
 	binding *v1alpha1.MountBinding
 	present shadow
-	// saved contains the state at each checkpoint that a call has returned.
+	// saved contains the state at each checkpoint that a call has returned, or that has preceded a change.
 	saved map[int64]shadow
 	// userPins are the numbers of the checkpoints that the test has pinned.
 	userPins []int64
@@ -199,6 +199,9 @@ func (m *member) wantPresent(t *testing.T) {
 // change runs a script whose arguments are a member's mount and its next shadow.
 func (f *family) change(t *testing.T, m *member, script string) {
 	t.Helper()
+	for _, number := range f.kept(t, m) { // otherwise one that no call has returned would seem to contain this change
+		m.saved[number] = m.shadowOf(number)
+	}
 	next := f.newName("shadow")
 	if out, err := exec.Command("cp", "-a", f.onHost(m.present.name), f.onHost(next)).CombinedOutput(); err != nil {
 		t.Fatalf("copying a shadow: %v: %s", err, out)

@@ -142,9 +142,6 @@ func (f *family) fork(t *testing.T, origin *member) {
 	fork.present, fork.parentPin = origin.shadowOf(from.Number), cmp.Or(origin.parentPin, from.Number)
 	f.forks = append(f.forks, fork)
 	fork.wantPresent(t)
-	for _, start := range f.kept(t, fork) {
-		fork.saved[start] = fork.present
-	}
 	f.edit(t, fork)
 	f.save(t, fork)
 }
