@@ -9,6 +9,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/client"
@@ -74,7 +75,11 @@ func (w *world) evict(t *testing.T, match func(*corev1.Pod) bool) (daemons []cor
 			continue
 		}
 		must(t, node.Until(within(t, time.Minute), "the eviction of "+p.Name, func(ctx context.Context) error { // a disruption budget may delay it
-			return w.api.PolicyV1().Evictions(p.Namespace).Evict(ctx, &policyv1.Eviction{ObjectMeta: metav1.ObjectMeta{Namespace: p.Namespace, Name: p.Name}})
+			err := w.api.PolicyV1().Evictions(p.Namespace).Evict(ctx, &policyv1.Eviction{ObjectMeta: metav1.ObjectMeta{Namespace: p.Namespace, Name: p.Name}})
+			if apierrors.IsNotFound(err) { // a holder can end by itself
+				return nil
+			}
+			return err
 		}))
 		if isDaemon(&p) {
 			daemons = append(daemons, p)
