@@ -35,6 +35,7 @@ const agentDescriptors = 256
 // sharedNode is a node and a namespace in which Eve attacks while Ada works.
 type sharedNode struct {
 	ada           *workspaceWorld
+	adaStoreID    string
 	store         string
 	controllerLog *textlog.Log
 }
@@ -77,6 +78,7 @@ func newSharedNode(t *testing.T, c *cluster, api client.Client, git agenttest.Co
 	}
 	must(t, api.Create(t.Context(), own))
 	w.mountAs("ada", "work", v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")})
+	s.adaStoreID = w.workspace.Status.StoreID
 
 	// Go raises the limit when a process starts, so this must follow the first mount.
 	var limit unix.Rlimit
@@ -201,7 +203,13 @@ func (s *sharedNode) dropCaches(t *testing.T) {
 		copies, err := os.ReadDir(filepath.Join(root, "copies"))
 		return err == nil && len(copies) == 1
 	})
-	must(t, os.RemoveAll(filepath.Join(root, "saved")))
+	imagesAndPacks, err := filepath.Glob(filepath.Join(root, "saved/*/*"))
+	must(t, err)
+	for _, cached := range imagesAndPacks {
+		if !strings.HasSuffix(cached, "."+s.adaStoreID) { // her saves add packs meanwhile
+			must(t, os.RemoveAll(cached))
+		}
+	}
 }
 
 func (w *workspaceWorld) workdir() string { return filepath.Join(w.VolumePath(), "w") }
