@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -145,26 +144,26 @@ func at(t *testing.T, ms []mnt.Mount, err error, point string) []mnt.Mount {
 // ownMounts counts the mounts of this process's namespace, except those on /proc/PID/cgroup.
 func ownMounts(t *testing.T) int {
 	t.Helper()
-	all, cgroups := countMounts(t)
-	return all - cgroups
+	return len(slices.DeleteFunc(ownMountTable(t), isOnCgroupFile))
 }
 
 // awaitNoCgroupMounts waits, because Linux 7.3 detaches a mount in /proc/PID only a moment after the process is reaped.
 func awaitNoCgroupMounts(t *testing.T) {
 	t.Helper()
 	await.Until(t, "the removal of the mounts on /proc/PID/cgroup", func() bool {
-		_, cgroups := countMounts(t)
-		return cgroups == 0
+		return !slices.ContainsFunc(ownMountTable(t), isOnCgroupFile)
 	})
 }
 
-var cgroupMountPoint = regexp.MustCompile(` /proc/\d+/cgroup `)
+func isOnCgroupFile(m mnt.Mount) bool {
+	return strings.HasPrefix(m.Point, "/proc/") && filepath.Base(m.Point) == "cgroup"
+}
 
-func countMounts(t *testing.T) (all, cgroups int) {
+func ownMountTable(t *testing.T) []mnt.Mount {
 	t.Helper()
-	data, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mnt.ReadMountinfo("/proc/self/mountinfo")
 	check(t, err)
-	return strings.Count(string(data), "\n"), len(cgroupMountPoint.FindAll(data, -1))
+	return mounts
 }
 
 // awaitEnd waits until the process behind pidfd has ended.
