@@ -79,8 +79,8 @@ type member struct {
 	parentPin int64
 }
 
-// shadowOf returns what a checkpoint must contain. The test records a checkpoint after every change, so one that the node
-// has added by itself, as in a final save, equals the next recorded one.
+// shadowOf returns what a checkpoint must contain. family.change records all that precede a change, so one that the node
+// has added by itself since, as in a final save, equals the next recorded one or the present state.
 func (m *member) shadowOf(checkpoint int64) shadow {
 	for _, number := range slices.Sorted(maps.Keys(m.saved)) {
 		if number >= checkpoint {
@@ -200,7 +200,10 @@ func (m *member) wantPresent(t *testing.T) {
 func (f *family) change(t *testing.T, m *member, script string) {
 	t.Helper()
 	for _, number := range f.kept(t, m) { // otherwise one that no call has returned would seem to contain this change
-		m.saved[number] = m.shadowOf(number)
+		if _, isRecorded := m.saved[number]; !isRecorded {
+			t.Logf("no call has returned the checkpoint %d of %s", number, m.name)
+			m.saved[number] = m.shadowOf(number)
+		}
 	}
 	next := f.newName("shadow")
 	if out, err := exec.Command("cp", "-a", f.onHost(m.present.name), f.onHost(next)).CombinedOutput(); err != nil {
