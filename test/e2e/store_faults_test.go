@@ -60,8 +60,9 @@ func proxyKilledDuringSave(t *testing.T, c twoNodes, heirs tenants) {
 		})
 		stayTerminating(t, tasks)(hangs)
 	})
+	before := containerStatus(t, agent, proxyContainer).RestartCount // earlier steps reboot the node
 	_, err := c.second.WaitPod(within(t, time.Minute), system, agent.Name, func(p *corev1.Pod) error {
-		if restarts := containerStatus(t, p, proxyContainer).RestartCount; restarts != 1 {
+		if restarts := containerStatus(t, p, proxyContainer).RestartCount - before; restarts != 1 {
 			return fmt.Errorf("the proxy has restarted %d times", restarts)
 		}
 		return nil
