@@ -85,6 +85,25 @@ func finishRelays(stdout, stderr relay) error {
 	return helper.Start()
 }
 
+// awaitDrain returns once a pipe is empty, or has no reader. Five seconds after a command's exit, sandboxd drops what it
+// has not read, and still reports success. It reads only as fast as the client's connection allows.
+func awaitDrain(fd int) {
+	var stat unix.Stat_t
+	if unix.Fstat(fd, &stat) != nil || stat.Mode&unix.S_IFMT != unix.S_IFIFO {
+		return
+	}
+	// No event shows that a pipe is empty. The loss of its reader is an error, which poll always reports.
+	for interval := 100 * time.Microsecond; ; interval = min(2*interval, 50*time.Millisecond) {
+		if unread, err := unix.IoctlGetUint32(fd, unix.TIOCINQ); err != nil || unread == 0 {
+			return
+		}
+		timeout := unix.NsecToTimespec(interval.Nanoseconds())
+		if failed, _ := unix.Ppoll([]unix.PollFd{{Fd: int32(fd)}}, &timeout, nil); failed > 0 { // a signal only ends the interval
+			return
+		}
+	}
+}
+
 func newRuntimeDiscard(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:              "discard",

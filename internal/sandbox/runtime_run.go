@@ -83,6 +83,8 @@ is the workdir, it starts in that image's WORKDIR.`,
 			c.stdout = cmd.OutOrStdout()
 			c.stderr = cmd.ErrOrStderr()
 			err := c.run(cmd.Context(), os.Getenv(commandVariable))
+			awaitDrain(unix.Stdout)
+			awaitDrain(unix.Stderr)
 			if status, isOfShell := errors.AsType[exitStatus](err); isOfShell {
 				o.shellStatus = int(status)
 				return nil

@@ -148,3 +148,23 @@ func TestACommandIsFollowedByItsTimeoutAndItsFullCopies(t *testing.T) {
 	const killed = -1
 	run("sleep 1000 & sleep 1000", `{"timeoutSeconds": 0.1}`).exits(killed, `7f{"timedOut":true}`)
 }
+
+func TestACommandEndsOnlyOnceItsOutputHasBeenRead(t *testing.T) {
+	volume, state := volumeWith(t, statusfile.Status{}), t.TempDir()
+	run := func(script string) process {
+		env := []string{"NODE_MOUNTS_VOLUME=" + volume, "NODE_MOUNTS_STATE_DIR=" + state, "NODE_MOUNTS_COMMAND=" + script}
+		return startProcess(t, volume, env, "runtime", "run")
+	}
+	const size = 30_000 // fits into a pipe
+	unread := run(fmt.Sprintf("head -c %d /dev/zero; touch written; exit 3", size))
+	run("until test -e written; do sleep 0.01; done; sleep 0.2").exits(0, "") // outlasts the first shell
+
+	var exit unix.Siginfo
+	must(t, unix.Waitid(unix.P_PID, unread.Process.Pid, &exit, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil))
+	if exit.Signo != 0 {
+		t.Error("it has exited with unread output, which sandboxd would drop")
+	}
+	if output, status := unread.finish(); len(output) != size || status != 3 {
+		t.Errorf("it exits with %d after %d bytes", status, len(output))
+	}
+}
