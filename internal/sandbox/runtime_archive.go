@@ -22,7 +22,11 @@ import (
 // This file transfers a directory as a tar stream, with the permissions of a command, and in an image without tar. Like
 // sandboxd, it reaches only the workdir. node_mounts/sandboxes/_directories.py is the other side.
 
-const archiveBufferBytes = 1 << 20
+const (
+	archiveBufferBytes = 1 << 20
+	// topEntry is the first in an archive, and has the mode of the directory itself.
+	topEntry = "."
+)
 
 func newRuntimePack(o *options) *cobra.Command {
 	return &cobra.Command{
@@ -32,7 +36,7 @@ func newRuntimePack(o *options) *cobra.Command {
 		Args:             cobra.ExactArgs(1),
 		PersistentPreRun: o.runAsTool,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			dir, err := openInWorkdir(args[0], false)
+			dir, err := openInWorkdir(args[0], mustExist)
 			if err != nil {
 				return err
 			}
@@ -52,12 +56,7 @@ func newRuntimeUnpack(o *options) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// If the client is gone, sandboxd kills the command's group, and closes stdin. This process then deletes its partial file.
 			_, _ = unix.Setsid() // it fails only for a group's leader
-			dir, err := openInWorkdir(args[0], true)
-			if err != nil {
-				return err
-			}
-			defer dir.Close()
-			return dir.unpack(cmd.InOrStdin())
+			return unpackInWorkdir(args[0], cmd.InOrStdin())
 		},
 	}
 }
@@ -71,8 +70,10 @@ type transferDir struct {
 
 func nothingIsCovered(string, bool) bool { return false }
 
-// openInWorkdir opens the directory at a path of a filesPlan.
-func openInWorkdir(path string, create bool) (transferDir, error) {
+const mustExist fs.FileMode = 0
+
+// openInWorkdir opens the directory at a path of a filesPlan. It creates a missing one with createMode, unless that is mustExist.
+func openInWorkdir(path string, createMode fs.FileMode) (transferDir, error) {
 	dir := transferDir{isCovered: nothingIsCovered}
 	top, err := filepath.EvalSymlinks(filepath.Join(os.Getenv(stateDirVariable), filesLinkName))
 	if err != nil {
@@ -97,8 +98,11 @@ func openInWorkdir(path string, create bool) (transferDir, error) {
 	if info, err := workdir.Stat(name); err == nil && !info.IsDir() { // opening a FIFO would block
 		return dir, &fs.PathError{Op: "open", Path: path, Err: syscall.ENOTDIR}
 	}
-	if create {
-		if err := workdir.MkdirAll(name, 0o777); err != nil {
+	if createMode != mustExist {
+		if err := workdir.MkdirAll(filepath.Dir(name), 0o777); err != nil {
+			return dir, err
+		}
+		if err := workdir.MkdirAll(name, createMode); err != nil {
 			return dir, err
 		}
 	}
@@ -106,11 +110,18 @@ func openInWorkdir(path string, create bool) (transferDir, error) {
 	return dir, err
 }
 
-// pack writes a FIFO in place of a socket, a device or another mount, so the client can report them. It omits the files that
-// vanish meanwhile.
+// pack writes a FIFO in place of a socket, a device, another mount or an entry that vanishes meanwhile, so the client can
+// report them.
 func (d transferDir) pack(to io.Writer) error {
 	buffered := bufio.NewWriterSize(to, archiveBufferBytes)
 	archive := tar.NewWriter(buffered)
+	top, err := d.Stat(topEntry)
+	if err != nil {
+		return err
+	}
+	if err := archive.WriteHeader(&tar.Header{Name: topEntry, Typeflag: tar.TypeDir, Mode: int64(top.Mode().Perm())}); err != nil {
+		return err
+	}
 	if err := d.packChildren(archive, d.Root, ""); err != nil {
 		return err
 	}
@@ -128,7 +139,11 @@ func (d transferDir) packChildren(archive *tar.Writer, dir *os.Root, prefix stri
 		return err
 	}
 	for _, name := range names {
-		if err := d.packEntry(archive, dir, name, prefix+name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		err := d.packEntry(archive, dir, name, prefix+name)
+		if errors.Is(err, fs.ErrNotExist) {
+			err = archive.WriteHeader(&tar.Header{Name: prefix + name, Typeflag: tar.TypeFifo})
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -202,9 +217,25 @@ func inArchive(path string, err error) error {
 	return fmt.Errorf("%q: %w", path, err)
 }
 
-// unpack keeps the directory's other files. Each file appears whole or not at all.
-func (d transferDir) unpack(from io.Reader) error {
+func unpackInWorkdir(path string, from io.Reader) error {
 	archive := tar.NewReader(bufio.NewReaderSize(from, archiveBufferBytes))
+	top, err := archive.Next()
+	if err != nil {
+		return fmt.Errorf("read the archive: %w", err)
+	}
+	if filepath.Clean(top.Name) != topEntry {
+		return fmt.Errorf("the archive starts with %q instead of its directory", top.Name)
+	}
+	dir, err := openInWorkdir(path, top.FileInfo().Mode().Perm()|0o700)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.unpack(archive)
+}
+
+// unpack keeps the directory's other files. Each file appears whole or not at all.
+func (d transferDir) unpack(archive *tar.Reader) error {
 	for {
 		header, err := archive.Next()
 		if errors.Is(err, io.EOF) {

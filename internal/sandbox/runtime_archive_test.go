@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"archive/tar"
 	"bytes"
 	"errors"
 	"math/rand/v2"
@@ -33,7 +34,7 @@ func TestAnUploadThatIsCutOffLeavesEachFileOldOrNew(t *testing.T) {
 	byReplaced := map[int]int{}
 	for range 100 {
 		dir, length := directoryWith(before), random.IntN(archive.Len())
-		_ = dir.unpack(bytes.NewReader(archive.Bytes()[:length]))
+		_ = dir.unpack(tar.NewReader(bytes.NewReader(archive.Bytes()[:length])))
 		replaced := 0
 		for _, name := range names {
 			content, err := dir.ReadFile(name)
@@ -53,4 +54,54 @@ func TestAnUploadThatIsCutOffLeavesEachFileOldOrNew(t *testing.T) {
 	if len(byReplaced) != len(names)+1 {
 		t.Errorf("the uploads by the number of replaced files are %v", byReplaced)
 	}
+}
+
+func TestOnlyANewDirectoryBecomesAsPrivateAsItsSource(t *testing.T) {
+	workdir, state := t.TempDir(), t.TempDir()
+	t.Setenv(stateDirVariable, state)
+	err := errors.Join(confineFiles(state, workdir), os.Mkdir(workdir+"/source", 0o700), os.Mkdir(workdir+"/old", 0), os.Chmod(workdir+"/old", 0o755))
+	if err != nil {
+		t.Fatal(err)
+	}
+	source, err := openInWorkdir("source", mustExist)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer source.Close()
+	for path, want := range map[string]os.FileMode{"new": 0o700, "old": 0o755} {
+		var archive bytes.Buffer
+		if err := errors.Join(source.pack(&archive), unpackInWorkdir(path, &archive)); err != nil {
+			t.Fatal(err)
+		}
+		info, err := os.Stat(filepath.Join(workdir, path))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if info.Mode().Perm() != want {
+			t.Errorf("%s has the mode %v", path, info.Mode())
+		}
+	}
+}
+
+func TestADownloadNamesADirectoryThatIsRenamedMeanwhile(t *testing.T) {
+	dir, err := os.OpenRoot(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	if err := dir.Mkdir("before", 0o755); err != nil {
+		t.Fatal(err)
+	}
+	var archive bytes.Buffer
+	renames := func(name string, _ bool) bool { return dir.Rename(name, "after") != nil } // is called for a listed entry
+	if err := (transferDir{dir, renames}).pack(&archive); err != nil {
+		t.Fatal(err)
+	}
+	reader := tar.NewReader(&archive)
+	for header, err := reader.Next(); err == nil; header, err = reader.Next() {
+		if header.Name == "before" && header.Typeflag == tar.TypeFifo {
+			return
+		}
+	}
+	t.Error("the archive does not name it as omitted")
 }

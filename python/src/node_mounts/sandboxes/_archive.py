@@ -13,11 +13,16 @@ from typing import IO
 from .._errors import NodeMountsError, invalid_argument, mount_error
 
 COPY_BYTES = 1 << 20
+# The first member of an archive, which has the mode of the directory itself.
+TOP = "."
 
 
 def pack(source: Path, archive: IO[bytes]) -> None:
     """Omits sockets, FIFOs and devices. Hard links become separate files."""
     with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
+        top = tarfile.TarInfo(TOP)
+        top.type, top.mode = tarfile.DIRTYPE, stat.S_IMODE(source.stat().st_mode)
+        tar.addfile(top)
         _pack_children(tar, str(source), "")
 
 
@@ -41,9 +46,9 @@ def _pack_children(tar: tarfile.TarFile, directory: str, prefix: str) -> None:
                 tar.addfile(member, file)
 
 
-def check_vacant(destination: Path) -> None:
+def check_vacant(destination: Path, staging: Path | None = None) -> None:
     """A download never replaces a local file."""
-    if os.path.lexists(destination) and (not destination.is_dir() or any(destination.iterdir())):
+    if os.path.lexists(destination) and (not destination.is_dir() or set(destination.iterdir()) - {staging}):
         raise FileExistsError(errno.EEXIST, "The destination must be new, or an empty directory", str(destination))
 
 
@@ -59,18 +64,21 @@ def unpack(archive: IO[bytes], destination: Path, max_bytes: int) -> list[str]:
     """
     destination = destination.resolve()
     destination.parent.mkdir(parents=True, exist_ok=True)
-    with TemporaryDirectory(prefix=".node-mounts-download-", dir=destination.parent) as temporary:
-        top = Path(temporary, "top")
-        top.mkdir()
+    exists = destination.is_dir()  # it may be a mount point or the working directory, so it must stay
+    with TemporaryDirectory(prefix=".node-mounts-download-", dir=destination if exists else destination.parent) as temp:
+        top = Path(temp, "top")
         try:
             with tarfile.open(fileobj=archive, mode="r:") as tar:
                 omitted = _unpack_members(tar, top, max_bytes)
+                archive.seek(tar.offset)
+                if archive.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):  # tarfile also stops at a bad header
+                    raise tarfile.ReadError("its end is missing")
         except tarfile.TarError as error:
             raise mount_error("FileFailed", f"the sandbox has sent a damaged archive: {error}") from error
-        if destination.is_dir():  # it may be a mount point, or the working directory
-            check_vacant(destination)
+        check_vacant(destination, staging=Path(temp))
+        if exists:
             for child in top.iterdir():
-                shutil.move(child, destination / child.name)
+                child.rename(destination / child.name)
         else:
             top.rename(destination)
     return omitted
@@ -78,8 +86,13 @@ def unpack(archive: IO[bytes], destination: Path, max_bytes: int) -> list[str]:
 
 def _unpack_members(tar: tarfile.TarFile, top: Path, max_bytes: int) -> list[str]:
     """Creates each entry in a directory that it has created itself, and opens nothing that exists."""
+    members = iter(tar)
+    first = next(members, None)
+    if not first or first.name != TOP:
+        raise tarfile.ReadError("it does not start with its directory")
+    top.mkdir(first.mode & 0o777 | 0o700)
     directories, omitted, size = {"": top}, [], 0
-    for member in tar:
+    for member in members:
         parent, _, name = member.name.rpartition("/")
         if parent not in directories or name in ("", ".", "..") or Path(name).name != name:
             raise tarfile.ReadError(f"{member.name!r} is in none of its directories")
@@ -91,7 +104,7 @@ def _unpack_members(tar: tarfile.TarFile, top: Path, max_bytes: int) -> list[str
             directories[member.name] = path
         elif member.issym() and _stays_inside(member.linkname, len(path.relative_to(top).parts) - 1):
             path.symlink_to(member.linkname)
-        elif member.issym() or member.isfifo():  # which stands for any other type, and for another mount
+        elif member.issym() or member.isfifo():  # which stands for whatever the sandbox has omitted
             omitted.append(member.name)
         elif member.isreg() and (content := tar.extractfile(member)):
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL

@@ -67,5 +67,8 @@ async def download_dir(
     if omitted:
         what = ", ".join(map(repr, omitted[:5])) + (f" and {len(omitted) - 5} more" if omitted[5:] else "")
         problem = mount_error("ResultIncomplete", f"the download of {path!r} omits {what}")
-        problem.remedy = "These are special files, other mounts, or symlinks that could lead outside the directory."
+        problem.remedy = (
+            "These are special files, other mounts, symlinks that could lead outside the directory, "
+            "or were renamed or deleted during the download."
+        )
         warn(problem)

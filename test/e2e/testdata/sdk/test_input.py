@@ -143,7 +143,7 @@ async def check_interruptions(sandbox):
     member.size = 9 << 20
     for _ in range(20):  # sandboxd's kill is a race
         upload = await Tool.start(sandbox.commands, 60, "unpack", "/home/app/cut", as_orphan=True)
-        await upload.write(member.tobuf() + bytes(2 << 20), 60)
+        await upload.write(tarfile.TarInfo(".").tobuf() + member.tobuf() + bytes(2 << 20), 60)
         await sandbox.commands.run("until ls -A cut | grep upload; do sleep 0.1; done")
         await upload.close()
         await sandbox.commands.run("while ls -A cut | grep .; do sleep 0.1; done")
