@@ -49,7 +49,8 @@ cat >"$temporary" && test $(wc -c <"$temporary") = "$2" && mv -f "$temporary" "$
 class NodeMountsBackend(BaseSandbox):
     """Runs an agent's tools in a sandbox from `SandboxClient`, and never ends that sandbox. The image needs `python3`.
 
-    Pass it as `create_deep_agent(backend=NodeMountsBackend(sandbox))`. `timeout` is each command's default, in seconds.
+    Pass `CompositeBackend(NodeMountsBackend(sandbox), routes={}, artifacts_root="/tmp")` to `create_deep_agent` as its
+    `backend`. `timeout` is each command's default, in seconds.
     """
 
     def __init__(self, sandbox: Sandbox, timeout: int = 1800) -> None:

@@ -67,6 +67,9 @@ class Script(GenericFakeChatModel):
 
 def test_the_page_works(ada):
     write = {"name": "write_file", "args": {"file_path": f"{WORKDIR}/plan", "content": "done"}, "id": "1"}
-    model = Script(messages=iter([AIMessage("", tool_calls=[write]), AIMessage("Written.")]))
+    flood = {"name": "execute", "args": {"command": "seq 60000"}, "id": "2"}
+    count = {"name": "execute", "args": {"command": f"ls /tmp/large_tool_results | wc -l >>{WORKDIR}/plan"}, "id": "3"}
+    calls = [AIMessage("", tool_calls=[call]) for call in (write, flood, count)]
+    model = Script(messages=iter([*calls, AIMessage("Written.")]))
     assert turn_of_the_page("deepagents", model)(ada.name, "Make a plan.") == "Written."
-    assert read_and_end(ada, "plan") == b"done"
+    assert read_and_end(ada, "plan") == b"done1\n"
