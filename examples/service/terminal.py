@@ -4,6 +4,7 @@ The page gets the screen as plain text. For colors and a scrollback, send the sh
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
@@ -16,6 +17,19 @@ from node_mounts.sandboxes import AsyncSandbox
 
 ROWS, MAX_COLUMNS = 12, 300
 SHELL = "command -v bash >/dev/null && exec bash -i; exec sh -i"
+CONTROL_SEQUENCE = re.compile(rb"(\x1b\[[0-?]*[@-~])")
+
+
+def feed(parser: pyte.ByteStream, output: bytes) -> None:
+    """pyte fails on some control sequences, with various errors, and then drops the rest of that call's data."""
+    for part in CONTROL_SEQUENCE.split(output):
+        with suppress(Exception):
+            parser.feed(part)
+
+
+def lines_of(screen: pyte.Screen) -> list[str]:
+    """`screen.display` fails once half of a wide character has been overwritten."""
+    return ["".join(screen.buffer[y][x].data for x in range(screen.columns)) for y in range(screen.lines)]
 
 
 async def serve(browser: WebSocket, sandbox: AsyncSandbox) -> None:
@@ -38,8 +52,8 @@ async def serve(browser: WebSocket, sandbox: AsyncSandbox) -> None:
     async def output() -> AsyncIterator[None]:
         async for event in shell.events():
             screen.resize(size.rows, size.cols)
-            await asyncio.to_thread(parser.feed, event.data if event.type == "stdout" else b"")
-            await browser.send_json({"lines": screen.display, "x": screen.cursor.x, "y": screen.cursor.y})
+            await asyncio.to_thread(feed, parser, event.data if event.type == "stdout" else b"")
+            await browser.send_json({"lines": lines_of(screen), "x": screen.cursor.x, "y": screen.cursor.y})
             yield
 
     async with shell:

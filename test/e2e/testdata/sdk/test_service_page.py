@@ -152,7 +152,8 @@ def test_a_terminal_and_a_preview_outlive_sleep_and_undo(page):
         heading.evaluate("() => location.reload()")
     assert reloaded.value.status in (200, 304)
     expect(heading).to_have_text("Two")
-    expect(type_into_terminal(page, "cat ~/note\n")).to_contain_text("kept")
+    odd_output = r"printf '\346\227\245\rX\n\033[?4m'"  # overwrites half of a wide character, and asks for a mode
+    expect(type_into_terminal(page, f"{odd_output}; cat ~/note\n")).to_contain_text("kept")
     assert "livereload" in click(page, "Undo", page.locator("article", has_text="git status"))
     expect(heading).to_have_text("One")
     page.once("dialog", lambda dialog: dialog.accept())
