@@ -169,7 +169,7 @@ func (s server) refusesMounts(t *testing.T) {
 		{".copyOnWrite.size:", `empty: {}, copyOnWrite: {size: 15Mi}`},
 		{".copyOnWrite.size:", `empty: {}, copyOnWrite: {size: 4.1Ti}`},
 		{".copyOnWrite.size:", `empty: {}, copyOnWrite: {size: 500m}`},
-		{`.copyOnWrite.size: Invalid value: "string": must be from 16Mi to 4Ti, in Mi, Gi, Ti, M, G or T without a B`, `empty: {}, copyOnWrite: {size: 1GB}`},
+		{".copyOnWrite.size:", `empty: {}, copyOnWrite: {size: 1GB}`},
 		{".copyOnWrite.size:", `empty: {}, copyOnWrite: {size: "1e999999999"}`},
 		{".home.path:", `home: {path: "$(user)/../bob"}`},
 		{".home.path:", `home: {path: /}`},
@@ -190,6 +190,11 @@ func (s server) refusesMounts(t *testing.T) {
 		if got := s.mountRefusal(t, mountWith(t, c[1])); !strings.Contains(got, "spec.mounts[0]"+c[0]) || strings.Contains(got, "hunter2") {
 			t.Errorf("%s: %q, want %s", c[1], got, c[0])
 		}
+	}
+	// Between the field and the message, an API server quotes the value or its type, depending on its version.
+	const units = "must be from 16Mi to 4Ti, in Mi, Gi, Ti, M, G or T without a B"
+	if got := s.mountRefusal(t, mountWith(t, `empty: {}, copyOnWrite: {size: 1GB}`)); !strings.Contains(got, units) {
+		t.Errorf("the size 1GB: %q, want %s", got, units)
 	}
 }
 
