@@ -53,14 +53,19 @@ func newKubelet(t *testing.T) *kubelet {
 	return k
 }
 
-func (k *kubelet) startDriver() {
-	ctx, cancel := context.WithCancel(context.Background())
+func (k *kubelet) newDriver() *csi.Driver {
 	driver, err := csi.New(csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Supervisor: k.Supervisor,
 		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: k.owners}, Owner: grant.Owner{UID: 1000, GID: 100},
 		Log: slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
 	must(k.t, err)
+	return driver
+}
+
+func (k *kubelet) startDriver() {
+	ctx, cancel := context.WithCancel(context.Background())
+	driver := k.newDriver()
 	ended := make(chan error, 1)
 	go func() { ended <- driver.Serve(ctx, "unix://"+k.socket) }()
 	k.end = func() { cancel(); must(k.t, <-ended) }
@@ -234,6 +239,16 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 		if got := strings.Count(k.log.String(), line); got != c.want || strings.Contains(k.log.String(), k.bridge.MountToken) {
 			t.Errorf("%d audit lines for %+v in\n%s", got, c, &k.log)
 		}
+	}
+}
+
+func TestADriverThatIsStoppedAsItStartsReportsNoError(t *testing.T) {
+	k := newKubelet(t)
+	k.end()
+	stopped, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range 1000 { // the stop races with the start
+		must(t, k.newDriver().Serve(stopped, "unix://"+k.socket))
 	}
 }
 

@@ -98,7 +98,10 @@ func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 	csi.RegisterIdentityServer(server, d)
 	csi.RegisterNodeServer(server, d)
 	defer context.AfterFunc(ctx, server.GracefulStop)()
-	return server.Serve(listener)
+	if err := server.Serve(listener); !errors.Is(err, grpc.ErrServerStopped) { // ctx may have ended before this call
+		return err
+	}
+	return nil
 }
 
 // intercept recovers panics and logs failed calls. It never logs requests, because they contain
