@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -203,11 +204,14 @@ func watchHeap(tree layer.Tree, n int) (watched layer.Tree, growth func() int64)
 		return int64(stats.HeapAlloc)
 	}
 	before, most, reads := live(), int64(0), 0
+	var mu sync.Mutex // a restore reads in parallel
 	watched.Root = tree.Root
 	watched.Chunks = sourceFunc(func(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
+		mu.Lock()
 		if reads++; reads%n == 0 {
 			most = max(most, live()-before)
 		}
+		mu.Unlock()
 		return tree.Chunks.Get(ctx, d, buf)
 	})
 	return watched, func() int64 { return most }
