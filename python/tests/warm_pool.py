@@ -3,6 +3,7 @@
 import secrets
 import threading
 from typing import Self
+from urllib.parse import quote
 
 from agent import Agent
 from cluster import Cluster, Json
@@ -77,6 +78,7 @@ class WarmPool:
         )
 
     def _run(self) -> None:
+        ended: set[str] = set()
         while not self._stop.wait(0.05):
             claims = {claim["metadata"]["uid"]: claim for claim in self.claims()}
             waiting = [claim for claim in claims.values() if "status" not in claim]
@@ -84,8 +86,12 @@ class WarmPool:
                 self.batch = 1
                 for claim in waiting:
                     self._assign(claim)
-            for uid in self.agents.keys() - claims.keys():
-                self._cluster.call("DELETE", f"{self._cluster.path('mountbindings')}?labelSelector={OWNER_LABEL}={uid}")
+            just_ended = self.agents.keys() - claims.keys()
+            ended |= just_ended
+            if ended:  # the garbage collector also deletes a MountBinding that is created after its claim's end
+                owned = quote(f"{OWNER_LABEL} in ({','.join(ended)})")
+                self._cluster.call("DELETE", f"{self._cluster.path('mountbindings')}?labelSelector={owned}")
+            for uid in just_ended:
                 self.agents.pop(uid).end_pod()
 
     def _assign(self, claim: Json) -> None:
