@@ -270,7 +270,9 @@ func (f *fleet) createFilled(t *testing.T, w *v1alpha1.Workspace) *v1alpha1.Work
 	must(t, f.admin.Create(t.Context(), w))
 	must(t, f.fill(t, w).Release(t.Context(), "a"))
 	f.touch(t, w)
-	f.awaitObject(t, "the release of "+w.Name, w, func() bool { return w.Status.SavedAt != nil && w.Status.Writer == "" })
+	f.awaitObject(t, "the release of "+w.Name, w, func() bool { // the controller writes the finalizers after the status
+		return w.Status.SavedAt != nil && w.Status.Writer == "" && !slices.Contains(w.Finalizers, v1alpha1.WorkspaceFinalizer)
+	})
 	return w
 }
 
