@@ -143,7 +143,8 @@ func (f *fleet) userArrivesBeforeRestore(t *testing.T) {
 
 	// The choice outlasts the object.
 	await.Until(t, "the record of the choice", func() bool {
-		return strings.Contains(f.run(t, user{}, 0, "retained list"), "SetAside")
+		head, err := series.Head(t.Context()) // the list alone may still show an earlier choice
+		return err == nil && head.SetAside && strings.Contains(f.run(t, user{}, 0, "retained list"), "SetAside")
 	})
 	must(t, f.admin.Delete(t.Context(), w))
 	must(t, f.admin.Create(t.Context(), newWorkspace("red", "early", authored("ada"))))
