@@ -37,6 +37,10 @@ func hostileOwner(t *testing.T, c *cluster) {
 	mountHome := func(p *corev1.Pod) *v1alpha1.MountBinding {
 		o := request(hub(), "hub", p, files("home/users/$(user)"))
 		must(t, c.as(t, hub()).Create(ctx, o))
+		await.Until(t, "the binding's status", func() bool { // until then, a grant may be that of its deleted predecessor
+			var seen v1alpha1.MountBinding
+			return c.admin.Get(ctx, client.ObjectKeyFromObject(o), &seen) == nil && len(seen.Status.Conditions) > 0
+		})
 		c.awaitGrant(t, p, "t=home/users/"+p.Name)
 		return o
 	}
