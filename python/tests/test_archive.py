@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from node_mounts import NodeMountsError
-from node_mounts.sandboxes._archive import TOP, pack, unpack
+from node_mounts.sandboxes._archive import TOP, check_vacant, pack, unpack
 
 
 def random_archive(seed: int, outside: Path) -> io.BytesIO:
@@ -97,3 +97,12 @@ def test_a_download_into_a_directory_writes_nothing_to_its_parent(tmp_path: Path
 def test_the_copy_of_a_private_directory_is_private(tmp_path: Path) -> None:
     unpack(io.BytesIO(archive_of(tmp_path / "source", 1)), tmp_path / "copy", 1000)
     assert (tmp_path / "copy").stat().st_mode & 0o777 == 0o700
+
+
+def test_a_refusal_names_what_is_in_the_way(tmp_path: Path) -> None:
+    hidden = tmp_path / ".hidden"
+    hidden.symlink_to("missing")
+    for destination in (tmp_path, hidden):
+        with pytest.raises(FileExistsError) as refusal:
+            check_vacant(destination)
+        assert refusal.value.filename == str(hidden)

@@ -48,8 +48,9 @@ def _pack_children(tar: tarfile.TarFile, directory: str, prefix: str) -> None:
 
 def check_vacant(destination: Path, staging: Path | None = None) -> None:
     """A download never replaces a local file."""
-    if os.path.lexists(destination) and (not destination.is_dir() or set(destination.iterdir()) - {staging}):
-        raise FileExistsError(errno.EEXIST, "The destination must be new, or an empty directory", str(destination))
+    for path in destination.iterdir() if destination.is_dir() else [destination]:
+        if path != staging and os.path.lexists(path):  # it may be hidden, like the staging of a download that was killed
+            raise FileExistsError(errno.EEXIST, "The destination must be new, or an empty directory", str(path))
 
 
 def too_large(max_bytes: int) -> NodeMountsError:
