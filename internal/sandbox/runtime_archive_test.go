@@ -105,3 +105,23 @@ func TestADownloadNamesADirectoryThatIsRenamedMeanwhile(t *testing.T) {
 	}
 	t.Error("the archive does not name it as omitted")
 }
+
+func TestAnUploadFollowsASymlinkToADirectory(t *testing.T) {
+	source, sourceErr := os.OpenRoot(t.TempDir())
+	destination, destinationErr := os.OpenRoot(t.TempDir())
+	if err := errors.Join(sourceErr, destinationErr); err != nil {
+		t.Fatal(err)
+	}
+	defer source.Close()
+	defer destination.Close()
+	var archive bytes.Buffer
+	err := errors.Join(source.Mkdir("bin", 0o755), source.WriteFile("bin/tool", []byte("new"), 0o644),
+		destination.MkdirAll("usr/bin", 0o755), destination.Symlink("usr/bin", "bin"),
+		transferDir{source, nothingIsCovered}.pack(&archive), transferDir{destination, nothingIsCovered}.unpack(tar.NewReader(&archive)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if content, err := destination.ReadFile("usr/bin/tool"); string(content) != "new" {
+		t.Errorf("the symlink's target has %q: %v", content, err)
+	}
+}
