@@ -47,9 +47,9 @@ def _pack_children(tar: tarfile.TarFile, directory: str, prefix: str) -> None:
 
 
 def check_vacant(destination: Path, staging: Path | None = None) -> None:
-    """A download never replaces a local file."""
+    """A download never replaces a local file. The error names it, because a killed download leaves a hidden one."""
     for path in destination.iterdir() if destination.is_dir() else [destination]:
-        if path != staging and os.path.lexists(path):  # it may be hidden, like the staging of a download that was killed
+        if path != staging and os.path.lexists(path):
             raise FileExistsError(errno.EEXIST, "The destination must be new, or an empty directory", str(path))
 
 
