@@ -25,7 +25,7 @@ func workspaces(t *testing.T, c *cluster) {
 	var deployments appsv1.DeploymentList
 	must(t, c.admin.List(t.Context(), &deployments, client.MatchingLabels{"app.kubernetes.io/component": "workspaces"}))
 	root, p := t.TempDir(), c.pod(t, "red", "ada")
-	defer c.start(t, deployments.Items[0].Spec.Template.Spec, "--root="+root)()
+	defer c.start(t, deployments.Items[0].Spec.Template.Spec, "--root="+root, "--exports-listen=127.0.0.1:0")()
 	mount := v1alpha1.Mount{Target: "work", Workspace: &v1alpha1.WorkspaceSource{
 		Name: "work", Template: &v1alpha1.WorkspaceTemplate{Empty: &v1alpha1.EmptySource{}},
 	}}
