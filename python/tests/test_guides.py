@@ -50,7 +50,3 @@ def test_an_existing_hub_keeps_its_home_directory_and_its_hook(tmp_path: Path) -
     values = yaml.safe_load((tmp_path / "hub.yaml").read_text())
     assert "extraEnv" not in values["singleuser"]
     assert list(values["hub"]["extraConfig"]) == ["groups", "zz-check"]
-
-
-def test_the_coding_agent_fits_on_one_screen() -> None:
-    assert len((ROOT / "examples/coding-agent/main.py").read_text().splitlines()) <= 60

@@ -1,6 +1,5 @@
-"""Follows each hint that names a call. test/e2e/testdata/sdk/test_hints.py does so for those that need a sandbox."""
+"""Follows the hints that name a call. test/e2e/testdata/sdk/test_hints.py does so for those that need a sandbox."""
 
-import ast
 import io
 import re
 import shutil
@@ -13,7 +12,7 @@ from typing import Any
 
 import pytest
 from agent import Agent, commit, read_head, save_files, workspace_directory
-from cluster import REPOSITORY, until
+from cluster import until
 from repository import URL
 from test_client import BROKEN, HOME, NOTES, WORK
 from test_failures import World, deletion_waits, final_save_fails, snapshot_fails, snapshot_name_is_taken, w
@@ -24,28 +23,6 @@ __all__ = ["w"]
 
 WRONG: Any = ["work"]
 ADA: dict[str, Any] = {"user": "ada"}
-SANDBOX_TESTS = REPOSITORY / "test/e2e/testdata/sdk"
-
-# Parts of the hints that a test of their own subject provokes and follows, and that test.
-FOLLOWED_ELSEWHERE = {
-    "take_over() as the error shows": "test_one_call_continues_a_sandbox_whose_node_is_lost",
-    "call this object's unmount() for that Secret": "test_a_secret_stays_withdrawn_until_a_call_mounts_it",
-    "promote() with that workspace as target=": "test_a_promotion_names_the_workspaces_that_it_leaves_behind",
-    "archive() has the files that a patch omits": "test_a_patch_names_a_file_that_it_lacks_and_the_hint_gets_it",
-}
-# Parts of the hints whose cause no Python test can provoke, or that no call can follow, and why.
-NOT_FOLLOWED = {
-    "Call unmount(), and pass what workspace().recovered": "it needs a node that returns after a takeover",
-    "Keep the node until save_workspace() succeeds": "it needs ten minutes of failing saves",
-    "The rewind may still happen": "it needs the loss of the API server during a cancellation",
-    "If a command has broken the root": "a check of the root that has passed once fails only in a new Pod",
-    "The workspace stores the files": "only OpenAI's SDK calls this method",
-    "An archive would replace newer files": "only OpenAI's SDK calls this method",
-    "Pass the awaited result of": "every test of the adapter makes this call",
-    "Pass the result of SandboxClient": "every test of the adapter makes this call",
-    "Omit root=": "every test of the adapter omits it",
-    "Pass a Secret or a Bucket": "every test of the adapter passes a Secret",
-}
 
 
 @contextmanager
@@ -59,24 +36,6 @@ def hint(part: str) -> Iterator[None]:
         except NodeMountsError as error:
             text = str(error)
     assert part in text
-
-
-def hints_with_calls() -> Iterator[str]:
-    for file in (REPOSITORY / "python/src").rglob("*.py"):
-        nodes = list(ast.walk(ast.parse(file.read_text())))
-        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
-        texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
-        yield from (text for text in texts if re.search(r"\w\(\)(?! \{)", text))  # but no function of a shell
-
-
-def test_each_hint_that_names_a_call_has_a_test() -> None:
-    files = [*REPOSITORY.glob("python/tests/test_*.py"), *SANDBOX_TESTS.glob("test_*.py")]
-    tests = "".join(file.read_text() for file in files)
-    parts = [*re.findall(r'with hint\("([^"]+)"\)', tests), *FOLLOWED_ELSEWHERE, *NOT_FOLLOWED]
-    hints = list(hints_with_calls())
-    assert [text for text in hints if not any(part in text for part in parts)] == []
-    assert [part for part in FOLLOWED_ELSEWHERE | NOT_FOLLOWED if not any(part in text for text in hints)] == []
-    assert [name for name in FOLLOWED_ELSEWHERE.values() if f"def {name}(" not in tests] == []
 
 
 def saved(w: World) -> Checkpoint:

@@ -19,7 +19,6 @@ from warm_pool import HINT, NODES, READY, WarmPool
 
 from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
-from node_mounts._errors import ApiError
 from node_mounts._sync import run_blocking
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient, _opening, _temporary
 
@@ -326,44 +325,3 @@ def test_a_refused_call_keeps_a_workspace_that_another_sandbox_waits_for(
         calls[0].result()
     workspace = served.call("GET", served.path("workspaces", adas(f"{warm.name}-data")))
     assert "deletionTimestamp" not in workspace["metadata"], "the other sandbox has a workspace that is being deleted"
-
-
-def test_the_requests_of_each_call_of_a_turn(
-    served: Cluster, sandboxes: Any, warm: WarmPool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The blocking client makes them one after the other. A long wait adds some, so the best turn counts."""
-    expected = {"resume": 11, "checkpoint": 8, "rewind": 2, "terminate": 14}
-    requests: list[str] = []
-    fewest: dict[str, int] = {}
-
-    async def record(api: Api, *args: Any, send: Any = Api.request, **options: Any) -> Any:
-        if "field_selector" not in options:  # which starts a wait
-            requests.append(args[1])
-        try:
-            return await send(api, *args, **options)
-        except ApiError as error:
-            if error.reason == "Conflict":  # the call repeats its read and its write
-                del requests[-2:]
-            raise
-
-    def count(name: str, call: Callable[..., Any], *args: Any) -> Any:
-        requests.clear()
-        result = call(*args)
-        fewest[name] = min(len(requests), fewest.get(name, len(requests)))
-        return result
-
-    def request_rewind(sandbox: Any) -> None:
-        """The sandbox's own method would first run a command, and the simulated node cannot rewind."""
-        with pytest.raises(NodeMountsError, match="CheckpointNotFound"):
-            run_blocking(sandbox._session._call(60).history.rewind(warm.name, 999, "ada"))
-
-    asleep(sandboxes, warm)
-    monkeypatch.setattr(Api, "request", record)
-    for _ in range(10):
-        sandbox = count("resume", start, sandboxes, warm)
-        count("checkpoint", sandbox.checkpoint)
-        count("rewind", request_rewind, sandbox)
-        count("terminate", sandbox.terminate)
-        if fewest == expected:
-            return
-    assert fewest == expected

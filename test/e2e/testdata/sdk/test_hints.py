@@ -1,4 +1,4 @@
-"""Follows the hints of a sandbox that name a call. python/tests/test_hints.py checks that none is left out."""
+"""Follows the hints of a sandbox that name a call."""
 
 import errno
 import io
