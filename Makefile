@@ -93,10 +93,10 @@ check-python: $(call assets,kubernetes helm commands) ## lint, type-check and te
 	cd python && $(ASSET) python-test -- sh -c 'ruff check . $(PYTHON_EXAMPLES) && ruff format --diff . $(PYTHON_EXAMPLES) && mypy'
 	cd python && PYTHONPATH=$$($(ASSET) openai-agents):$$($(ASSET) frameworks) $(ASSET) python-test -- \
 		mypy $(addprefix src/node_mounts/,deepagents.py openai_agents.py pydantic_ai.py)
-	cd python && GOGC=400 $(ASSET) python-test -- pytest -q
+	cd python && GOGC=400 $(ASSET) python-test -- pytest -q --junitxml=../bin/logs/$@.xml -o junit_logging=system-out -o junit_log_passing_tests=false
 check-workflows: ## lint the GitHub workflows and the scripts (micromamba)
 	$(ASSET) workflow-linters -- actionlint
-	$(ASSET) workflow-linters -- shellcheck $(addprefix tools/,asset base-images build-images docker-runc emulate image-index \
+	$(ASSET) workflow-linters -- shellcheck .ci/run $(addprefix tools/,asset base-images build-images count docker-runc emulate image-index \
 		kubernetes-programs publish quickstart release restore-trees root-assets runtimes soak version wine with-docker)
 # Not part of `make check`: it needs vuln.go.dev, and its result changes without a commit.
 check-vulnerabilities:
@@ -111,15 +111,15 @@ cross:
 
 ### Test
 test: $(call assets,sqlite python s3server s3) ## run the tests that need no Kubernetes, including those on the kernel (root)
-	@tools/test tools/gotest standalone
+	@tools/test $@ tools/gotest standalone
 test-integration: $(call assets,kubernetes minio prometheus s3server s3) ## run the tests that need Kubernetes or a bucket (root, micromamba)
-	@tools/test tools/gotest integration
-e2e: $(if $(E2E),,e2e-build e2e-images) ## run the tests on real nodes; E2E="-run TestAgent/gVisor" selects some (root, micromamba)
+	@tools/test $@ tools/gotest integration
+e2e: $(if $(E2E),,e2e-build) ## run the tests on real nodes; E2E="-run TestEachMainFeatureWorks/gVisor" selects some (root, micromamba)
 	@tools/e2e $(E2E)
 race: $(call assets,kubernetes minio s3server) ## test the concurrent packages with the race detector (root, gcc, micromamba)
-	@tools/test tools/race all
+	@tools/test $@ tools/race all
 race-quick race-workspace: race-%:
-	@tools/test tools/race $*
+	@tools/test $@ tools/race $*
 fuzz: ## run every fuzz target for FUZZTIME=10s
 	@tools/fuzz $(FUZZTIME)
 soak: ## run the rare cases and the full sizes; `make soak-PART` runs one part of `tools/soak list` (root; hours)
@@ -129,12 +129,11 @@ soak-%:
 bench: ## measure, and draw docs/performance.md; test/README.md lists the parts for BENCH= (root)
 	go run ./test/bench/publish $(BENCH)
 
-# .ci/run prepares these while other tests run.
+# .ci/run prepares these in a step of their own.
 test-integration-build: $(call assets,kubernetes minio prometheus)
 	@tools/gotest integration -build
-e2e-build: $(call assets,runtimes test-images python-client coding-agent s3server runc cni helm registry)
+e2e-build: $(call assets,runtimes image test-images python-client frameworks s3server minio runc cni helm registry)
 	@tools/e2e-parallel -build
-e2e-images: $(call assets,docker-layers)
 
 # The soak and the release workflow run these.
 stores: test-clouds $(call assets,seaweedfs)

@@ -46,6 +46,12 @@ jobs:
             /go/pkg/mod
           key: go-${{ steps.go.outputs.version }}-${{ hashFiles('**/go.sum', '.ci/run') }}
       - run: .ci/run
+      - uses: actions/upload-artifact@v7
+        if: ${{ !cancelled() }}
+        with:
+          name: logs-ci
+          path: bin/logs
+          retention-days: 14
 
   race:
     runs-on: ubuntu-24.04
@@ -62,6 +68,12 @@ jobs:
           git config --global --add safe.directory "$PWD"
           .ci/run packages
       - run: make race-quick
+      - uses: actions/upload-artifact@v7
+        if: ${{ !cancelled() }}
+        with:
+          name: logs-race
+          path: bin/logs
+          retention-days: 14
 
   cross:
     runs-on: ubuntu-24.04

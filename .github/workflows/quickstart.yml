@@ -1,4 +1,4 @@
-# The README's first run with nothing replaced: kind, the downloads and the public images. `make e2e` has none of these.
+# The README's first run with nothing replaced: kind, the downloads and the public images. The soak has none of these.
 name: Quickstart
 
 on:

@@ -2,7 +2,7 @@ name: Soak
 
 on:
   schedule:
-    - cron: "17 2 * * 6"
+    - cron: "17 2 * * *"
   workflow_dispatch:
 
 permissions:
@@ -55,3 +55,9 @@ jobs:
       - run: make "soak-$PART"
         env:
           PART: ${{ matrix.part }}
+      - uses: actions/upload-artifact@v7
+        if: ${{ !cancelled() }}
+        with:
+          name: logs-${{ matrix.part }}
+          path: bin/logs
+          retention-days: 14

@@ -92,6 +92,9 @@ func stopAfter(t *testing.T, n *node.Node) {
 		textlog.FailOnCrash(t, n.ContainerLogs("supervisor")) // the filesystem processes log through it
 		if t.Failed() {
 			t.Logf("the logs of %s:\n%s", n.Name(), n.Tail(40))
+			if err := n.CopyLogs(filepath.Join(t.ArtifactDir(), n.Name())); err != nil {
+				t.Logf("keeping the whole logs: %v", err)
+			}
 		}
 		if err := n.Stop(); err != nil {
 			t.Errorf("stopping the node: %v", err)
