@@ -24,7 +24,7 @@ func fscheckPasses(t *testing.T, w *cowWorld, pods tenants) {
 		m.Size = 256 << 20
 		w.mustGrant(t, p, m)
 		fscheck.Check(t, fscheck.Options{
-			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(soak.Size(3, 60)) * time.Second, Processes: 2,
+			Dir: inPod + "/scratch", Seed: soak.Seed(t), Duration: time.Duration(soak.Size(3, 60)) * time.Second, Processes: 2,
 			Command: func(env []string) *exec.Cmd {
 				kubectl := []string{"--kubeconfig", w.Kubeconfig(), "exec", "-i", "-n", p.Namespace, p.Name, "--", "env"}
 				return exec.Command(installed("kubernetes", "kubectl"), slices.Concat(kubectl, env, []string{"tenant"})...)
@@ -50,9 +50,10 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			base := filepath.Join(w.copyDir(t, p), "base")
 			before := snapshot(t, base)
 			w.createShadow(t, p, appDir, shadowDir)
+			random := soak.Rand(t)
 			for range soak.Size(2, 5) {
 				// Few operations at a time, so that much of the base is left for the snapshots.
-				seed, count := rand.Uint64(), 10+rand.IntN(100)
+				seed, count := random.Uint64(), 10+random.IntN(100)
 				t.Logf("seed %d, %d operations", seed, count)
 				w.in(t, p, "tenant", "mutate", fmt.Sprint("-seed=", seed), fmt.Sprint("-count=", count), appDir, shadowDir)
 				want := w.in(t, p, "tenant", "tree", shadowDir)

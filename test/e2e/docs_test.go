@@ -22,18 +22,17 @@ import (
 
 	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // A new user pastes the commands of the pages, in their order, on an empty cluster with the usual storage class of kind
 // and k3s. They run the quickstart, remove it, and then install by hand.
 //
-//soak:also operations
+//soak:only operations
 func TestDocumentedCommandsWork(t *testing.T) {
 	n := startNode(t, nil)
 	provision(t, n)
 	r := newQuickstartReader(t, n)
-	for range soak.Size(1, 2) {
+	for range 2 {
 		r.quickstart(t)
 	}
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -51,9 +50,7 @@ func familySteps() []familyStep {
 func (s *bucketStore) familiesEqualTheirShadows(t *testing.T, c twoNodes) {
 	for _, base := range []string{"snapshot", "git"}[:soak.Size(1, 2)] {
 		t.Run(base, func(t *testing.T) {
-			seed := rand.Uint64()
-			t.Logf("the seed is %d", seed)
-			f := &family{twoNodes: c, bucket: s, name: base, random: rand.New(rand.NewPCG(seed, 0))}
+			f := &family{twoNodes: c, bucket: s, name: base, random: soak.Rand(t)}
 			f.start(t)
 			if base == "snapshot" {
 				f.continueFromSnapshot(t)

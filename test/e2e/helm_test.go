@@ -14,8 +14,9 @@ const (
 )
 
 // testNodeValues are the flags of Helm that every test node needs.
-func testNodeValues() []string {
-	image := agentImage
+func testNodeValues() []string { return imageValues(agentImage) }
+
+func imageValues(image string) []string {
 	colon := strings.LastIndex(image, ":")
 	return []string{
 		"--set", "image.repository=" + image[:colon], "--set-string", "image.tag=" + image[colon+1:], "--set", "image.pullPolicy=Never",

@@ -25,11 +25,11 @@ type pendingRewind struct {
 
 // prepareRewind saves a turn, and then makes changes that are not saved. Each has a new file, so that the save writes a
 // pack and the restore reads one.
-func (s session) prepareRewind(t *testing.T) *pendingRewind {
+func (s session) prepareRewind(t *testing.T, random *rand.Rand) *pendingRewind {
 	t.Helper()
 	edit := func() string {
 		return s.edit(t, fmt.Sprintf("tenant mutate -seed=%d -count=20 %s %s; rm -rf %[2]s/large %[3]s/large; head -c 200000 /dev/urandom | tee %[2]s/large %[3]s/large",
-			rand.Uint64(), workDir, workShadow))
+			random.Uint64(), workDir, workShadow))
 	}
 	r := &pendingRewind{session: s, ended: make(chan error, 1)}
 	r.target.tree = edit()
@@ -84,14 +84,14 @@ func (c twoNodes) killAndReplace(t *testing.T, on *cowWorld) {
 
 // killedDuringRewind kills the node's agent and all controllers at once.
 func killedDuringRewind(t *testing.T, c twoNodes) {
-	sessions := c.startSessions(t, "killed")
+	sessions, random := c.startSessions(t, "killed"), soak.Rand(t)
 	awaitMount := func(s session) {
 		c.second.agentPod(within(t, 2*time.Minute), t)
 		c.second.awaitReady(t, s.pod)
 	}
 	prepare := func() (rewinds []*pendingRewind) {
 		for _, s := range sessions {
-			rewinds = append(rewinds, s.prepareRewind(t))
+			rewinds = append(rewinds, s.prepareRewind(t, random))
 		}
 		return rewinds
 	}

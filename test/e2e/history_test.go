@@ -25,13 +25,16 @@ const (
 	workShadow = inPod + "/home/shadow"
 )
 
-// TestHistoryLosesNothing rewinds in every way, and kills our components. TestTwoNodes mixes rewinds with forks.
-//
-//soak:also workspaces
+//soak:only workspaces
 func TestHistoryLosesNothing(t *testing.T) {
 	c, _ := newTwoNodesWithBucket(t, nil)
+	c.runHistory(t, soak.Size(6, 50))
+}
+
+// runHistory rewinds in every way, and kills our components. It needs at least three turns.
+func (c twoNodes) runHistory(t *testing.T, turns int) {
 	run := c.runner(t)
-	run("checkpoints equal their shadows", func(t *testing.T, c twoNodes) { checkpointsEqualTheirShadows(t, c, soak.Size(6, 50)) })
+	run("checkpoints equal their shadows", func(t *testing.T, c twoNodes) { checkpointsEqualTheirShadows(t, c, turns) })
 	run("the checkpoint before rm -rf survives regenerations", checkpointSurvivesRegenerations)
 	run("a deleted file is in no fork or snapshot", deletedFileIsInNoForkOrSnapshot)
 	run("a larger size is applied or refused", largerSizeIsAppliedOrRefused)
@@ -134,10 +137,10 @@ func (s session) edit(t *testing.T, script string) string {
 }
 
 // play makes random edits, of which one is `rm -rf *`, with a save after each turn.
-func (s session) play(t *testing.T, count int) (turns []turn) {
+func (s session) play(t *testing.T, random *rand.Rand, count int) (turns []turn) {
 	t.Helper()
 	for i := range count {
-		script := fmt.Sprintf("tenant mutate -seed=%d -count=%d %s %s", rand.Uint64(), 5+rand.IntN(40), workDir, workShadow)
+		script := fmt.Sprintf("tenant mutate -seed=%d -count=%d %s %s", random.Uint64(), 5+random.IntN(40), workDir, workShadow)
 		if i == count*2/3 {
 			script = "cd " + workDir + "; rm -rf *; cd " + workShadow + "; rm -rf *"
 		}
@@ -150,10 +153,11 @@ func (s session) play(t *testing.T, count int) (turns []turn) {
 
 func checkpointsEqualTheirShadows(t *testing.T, c twoNodes, count int) {
 	eachSession(t, c.startSessions(t, "turns"), func(t *testing.T, s session) {
-		turns := s.play(t, count)
+		random := soak.Rand(t)
+		turns := s.play(t, random, count)
 		s.wantUndone(t, turns[0])
 		// Each turn is rewound in one of three ways. The order is random, so that the rewinds go in both directions.
-		rand.Shuffle(len(turns), func(i, j int) { turns[i], turns[j] = turns[j], turns[i] })
+		random.Shuffle(len(turns), func(i, j int) { turns[i], turns[j] = turns[j], turns[i] })
 		third := len(turns) / 3
 		for _, to := range turns[:third] {
 			s.rewind(t, to.Checkpoint)

@@ -30,8 +30,10 @@ func rootRuntimes() []string { return []string{"runc", gvisor} }
 // rootWorld is the cluster at the end of the coding agent's page, with a registry and the root image.
 type rootWorld struct{ sdkWorld }
 
-func newRootWorld(t *testing.T) rootWorld {
-	w := rootWorld{newSDKWorld(t)}
+func newRootWorld(t *testing.T) rootWorld { return withRoots(t, newSDKWorld(t)) }
+
+func withRoots(t *testing.T, cluster sdkWorld) rootWorld {
+	w := rootWorld{cluster}
 	startRegistries(t)
 	importRootImage(t, w.Node)
 	w.service.env = append(w.service.env, "REGISTRY="+rootRegistry)
@@ -141,7 +143,7 @@ func (w rootWorld) testTinyRoots(t *testing.T, pools []string, files string) {
 	}
 }
 
-// TestARootSurvivesFailures continues the tests of roots in TestTheSDKsSandboxesHaveTheirUsersMounts.
+// TestARootSurvivesFailures continues the tests of roots in TestEachMainFeatureWorks.
 //
 //soak:only sandboxes
 func TestARootSurvivesFailures(t *testing.T) {

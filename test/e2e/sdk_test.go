@@ -87,7 +87,12 @@ func (w sdkWorld) startPoolOf(t *testing.T, image, name, setting string) {
 // quicker than an upgrade.
 func renderPool(t *testing.T, name, values string) string {
 	t.Helper()
-	cmd := helmCommand(t, append(testNodeValues(), "template", helmRelease, chartDir, "--kube-version=1.30.0", "--show-only=templates/service-pools.yaml", "-f", "-")...)
+	return renderPoolOf(t, chartDir, agentImage, name, values)
+}
+
+func renderPoolOf(t *testing.T, chart, image, name, values string) string {
+	t.Helper()
+	cmd := helmCommand(t, append(imageValues(image), "template", helmRelease, chart, "--kube-version=1.30.0", "--show-only=templates/service-pools.yaml", "-f", "-")...)
 	cmd.Stdin = strings.NewReader(fmt.Sprintf("services: {coding-agent: {pools: {%s: {reserve: 0, %s}}}}", name, values))
 	cmd.Stderr = t.Output()
 	manifests, err := cmd.Output()
@@ -104,7 +109,7 @@ func (w sdkWorld) python(t *testing.T, pool, args string) string {
 // pytest runs tests of testdata/sdk.
 func (w sdkWorld) pytest(t *testing.T, pool, args string) {
 	t.Helper()
-	t.Log(w.python(t, pool, "-m pytest -v --tb=short --durations=0 -p no:cacheprovider -W error::UserWarning "+args))
+	t.Log(w.python(t, pool, "-m pytest -vv --tb=short --durations=0 -p no:cacheprovider -W error::UserWarning "+args))
 }
 
 // pytestInNewPool starts a pool, and runs each selection of tests as a subtest with a timeout of its own. They run in
@@ -118,10 +123,8 @@ func (w sdkWorld) pytestInNewPool(t *testing.T, pool, setting string, selections
 	}
 }
 
-// TestTheSDKsSandboxesHaveTheirUsersMounts runs the tests of the main features in testdata/sdk, with the real SDK and
-// sandboxd.
-func TestTheSDKsSandboxesHaveTheirUsersMounts(t *testing.T) {
-	w := newRootWorld(t)
+// sandboxesHaveTheirUsersMounts runs the tests of the main features in testdata/sdk, with the real SDK and sandboxd.
+func (w rootWorld) sandboxesHaveTheirUsersMounts(t *testing.T) {
 	t.Run("runc", func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants", "",
 			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request "+

@@ -11,9 +11,36 @@ import (
 // and each must also pass alone, as with -run TestAgent/gVisor. A case may restart anything, but it deletes its Pods
 // and leaves the cluster working. Only the last case of each test is exempt.
 
+// TestEachMainFeatureWorks and TestTwoNodes are the clusters of every change. This one has a case of each main feature,
+// and the cases that guard users' files on one node.
+func TestEachMainFeatureWorks(t *testing.T) {
+	sdk := withRoots(t, newSDKWorldWith(t, withCommands))
+	t.Run("SDK", sdk.sandboxesHaveTheirUsersMounts)
+
+	w := newUsernsWorldIn(t, withGitServer(t, sdk.world), sdk.upgrade)
+	run := w.caseRunner(t)
+	run("a directory is mounted and unmounted in a running Pod", comesAndGoes)
+	run("gVisor", warmInGVisor)
+	w.bucketRunner(t)("bucket", bucketComesAndGoes)
+	t.Run("bridge", func(t *testing.T) { localDirectoryIsMountedInARunningPod(t, w) })
+	run("each kind, in user namespaces", func(t *testing.T, _ *world) {
+		defer w.logIfFailed(t)
+		w.runPods(t)
+		kindsInUserNamespaces(t, w)
+		w.removeAll(t, w.user, w.root, w.plain)
+	})
+
+	t.Run("only a discard deletes the changes in a copy", func(t *testing.T) { mistakesKeepCopies(t, w.cowWorld) })
+	run("mounts are refused where gVisor would lose files", overlaidInGVisor)
+	run("a read-only mount is never writable in gVisor", weakerInGVisor)
+	run("what is saved after the deletion is on the claim", savesAtTheEnd)
+	run("without an agent a deleted Pod stays and loses nothing", deadAgent)
+	run("Pods that start before the agent lose no file", podsThatStartBeforeTheAgentLoseNoFile)
+}
+
 // TestAgent runs the cases that need only the node agent. The test writes the grants, as an operator does.
 //
-//soak:also mounts
+//soak:only mounts
 func TestAgent(t *testing.T) {
 	hostBefore, err := node.ReadHost(os.Getppid())
 	must(t, err)
@@ -46,7 +73,11 @@ func TestRareCasesOfTheAgent(t *testing.T) {
 func newAgentWorld(t *testing.T) (*world, func(name string, test func(*testing.T, *world))) {
 	w := newWorld(t, setup{node: withCommands})
 	w.offerGVisor(t)
-	return w, func(name string, test func(*testing.T, *world)) {
+	return w, w.caseRunner(t)
+}
+
+func (w *world) caseRunner(t *testing.T) func(name string, test func(*testing.T, *world)) {
+	return func(name string, test func(*testing.T, *world)) {
 		t.Run(name, func(t *testing.T) {
 			w.resetClaim(t)
 			test(t, w)
@@ -55,6 +86,8 @@ func newAgentWorld(t *testing.T) (*world, func(name string, test func(*testing.T
 }
 
 // TestAllComponents runs the cases that need the controller, the supervisor or the relay.
+//
+//soak:only mounts
 func TestAllComponents(t *testing.T) {
 	w := newUsernsWorld(t)
 	withBucket := w.bucketRunner(t)

@@ -32,7 +32,8 @@ type twoNodes struct {
 	lacksSharedVolume bool
 }
 
-// TestTwoNodes runs its subtests in order. The store is in a bucket, and the shared volume holds only home folders.
+// TestTwoNodes guards users' workspaces on every change. Its subtests run in order, and the last ones lose the second node.
+// The store is in a bucket, and the shared volume holds only home folders.
 //
 //soak:also workspaces
 func TestTwoNodes(t *testing.T) {
@@ -44,6 +45,9 @@ func TestTwoNodes(t *testing.T) {
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
 	run("workspaces and their forks equal their shadows", bucket.familiesEqualTheirShadows)
+	c.runHistory(t, 3)
+	c.runFaults(t, bucket.commonFaults())
+	bucket.wantNoCredential(t, c.first.world, c.second.world)
 }
 
 // TestRareCasesOfTwoNodes runs its subtests in order. The last ones lose the second node.

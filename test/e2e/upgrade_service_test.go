@@ -7,9 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/datalayer/node-mounts/test/soak"
@@ -24,34 +22,21 @@ type upgradeService struct {
 	responses *bufio.Scanner
 }
 
-// startService gives the service the account, the policy and the pools that the previous version documents.
+// startService renders its pools with the previous chart. Helm does not own them, so their Pods keep the previous images.
 func (c *upgradeWorld) startService(t *testing.T) *upgradeService {
 	t.Helper()
-	repository, err := filepath.Abs("../..")
-	must(t, err)
-	checkout, err := filepath.Rel(repository, c.previous)
-	must(t, err)
 	s := &upgradeService{sdkWorld: sdkWorld{world: c.first.world}}
-	s.agentSandbox(t)
 	s.createAdmin(t)
-	s.admin.do(t, `kubectl create namespace coding-agent
-cd "`+c.previous+`/examples/coding-agent"
-kubectl apply -f policy.yaml -f account.yaml`)
-	s.admin.do(t, commandsWith(t, checkout+"/docs/reference/sandboxes.md", "openssl genrsa"))
-	s.admin.do(t, strings.ReplaceAll(commandsWith(t, checkout+"/"+rootPage, "patch mountpolicy"), "docker.io/library", rootRegistry))
 	s.logInAsService(t)
 	s.service.env = append(s.service.env, "REGISTRY="+rootRegistry)
-	s.admin.do(t, fmt.Sprintf(`kubectl patch mountpolicy coding-agent --type=json -p '[{"op": "add", "path": "/spec/allow/-",
-  "value": {"git": {"url": %q}, "copyOnWrite": {"maxSize": "1Gi"}}}]'`, c.first.app().Source))
 	forwardRegistry(t, c.second.Node, publicRegistryHost)
 	pushTinyImage(t)
-	for example, pool := range map[string]string{"coding-agent": "assistants", "root": "any-image"} {
-		manifest, err := os.ReadFile(filepath.Join(c.previous, "examples", example, "pool.yaml"))
-		must(t, err)
-		for _, suffix := range []string{"", "-for-sleepers"} {
-			guideUser{w: s.world}.kubectl(t, previousPool(string(manifest), suffix), "apply", "-f", "-")
-			s.warmUp(t, pool+suffix, 1)
-			s.pools = append(s.pools, pool+suffix)
+	for pool, values := range map[string]string{"assistants": "image: " + sandboxImage, "any-image": "root: true"} {
+		for _, name := range []string{pool, pool + "-for-sleepers"} {
+			manifests := renderPoolOf(t, c.previous+"/charts/node-mounts", previousImage, name, values+", replicas: 1")
+			guideUser{w: s.world}.kubectl(t, manifests, "apply", "-f", "-")
+			s.warmUp(t, name, 1)
+			s.pools = append(s.pools, name)
 		}
 	}
 
@@ -61,27 +46,14 @@ kubectl apply -f policy.yaml -f account.yaml`)
 	s.process.Dir, s.process.Stderr = "testdata/sdk", t.Output()
 	s.process.Env = slices.Concat(os.Environ(), s.service.env,
 		[]string{"KUBECONFIG=" + s.service.kubeconfig, "PATH=" + installed("kubernetes") + ":" + os.Getenv("PATH"), "POOL=assistants"})
-	s.requests, err = s.process.StdinPipe()
+	requests, err := s.process.StdinPipe()
 	must(t, err)
 	responses, err := s.process.StdoutPipe()
 	must(t, err)
-	s.responses = bufio.NewScanner(responses)
+	s.requests, s.responses = requests, bufio.NewScanner(responses)
 	must(t, s.process.Start())
 	t.Cleanup(func() { _ = s.process.Wait() }) // killed by its context, unless finish has ended it
 	return s
-}
-
-// previousPool gives an example's pool the previous images, one warm Pod, and a suffix for the names of its objects.
-func previousPool(manifest, suffix string) string {
-	for pattern, replacement := range map[string]string{
-		`(ghcr.io/datalayer/node-mounts(-root)?):\S+`: "$1:previous",
-		`image: python:\S+`:                           "image: " + sandboxImage,
-		`replicas: \d+`:                               "replicas: 1",
-		`name: (assistants?|any-image)\b`:             "${0}" + suffix,
-	} {
-		manifest = regexp.MustCompile(pattern).ReplaceAllString(manifest, replacement)
-	}
-	return manifest
 }
 
 // call sends a request to the process, and waits for the response.

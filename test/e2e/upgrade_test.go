@@ -91,7 +91,6 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 	for _, n := range []*node.Node{c.first.Node, c.second.Node} {
 		importImage(t, n, previous+"/bin/image-"+runtime.GOARCH+".tar")
 		importImage(t, n, previous+"/bin/root-image-"+runtime.GOARCH+".tar")
-		tag(t, n, agentImage, "docker.io/library/sandboxd:v1.0.12") // the previous pools copy it from there
 	}
 	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
 	c.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
@@ -100,10 +99,11 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 
 	provision(t, w.Node) // for the relay's state
 	host(t, w.Node, "mkdir", "-m", "777", "/srv/"+release+"-relay")
-	repository, version, _ := strings.Cut(previousImage, ":")
-	w.mustHelm(t, slices.Concat([]string{"install", helmRelease, previous + "/charts/node-mounts", "--wait"}, setFlags(w.gitValues()...), setFlags(
-		"image.repository="+repository, "image.tag="+version, "image.pullPolicy=Never", "apiServer.port=443",
-		"profile=sandboxes", guardClaims, "sharedVolume.claimName="+claimName, "holders.linger=1s",
+	w.agentSandbox(t)
+	w.mustKubectl(t, "create", "namespace", "coding-agent")
+	w.mustHelm(t, slices.Concat([]string{"install", helmRelease, previous + "/charts/node-mounts", "--wait"}, imageValues(previousImage), setFlags(w.gitValues()...), setFlags(
+		"services.coding-agent.images={"+rootRegistry+"/*}", "services.coding-agent.repositories={"+w.app().Source+"}",
+		"sharedVolume.claimName="+claimName, "holders.linger=1s",
 		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+c.s3.Endpoint, "kinds.bucket.region="+c.s3.Region, "kinds.bucket.ports={"+s3Port+"}",
 		"kinds.bridge.enabled=true", "relay.deploy=true", `relay.nodeSelector.kubernetes\.io/hostname=`+w.Name(), "relay.extraArgs={--url=ws://"+c.laptop.relay+"}",
 		"relay.host="+w.Address(), "relay.port="+relayPort, "relay.allowInsecure=true"))...)

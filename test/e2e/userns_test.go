@@ -63,13 +63,19 @@ func userNamespacesSurviveAReboot(t *testing.T, w *usernsWorld) {
 
 // newUsernsWorld installs the release with the controller and the relay.
 func newUsernsWorld(t *testing.T) *usernsWorld {
-	w := &usernsWorld{holderWorld: &holderWorld{cowWorld: newBareCowWorld(t, nil)}}
+	cluster := newBareCowWorld(t, nil)
+	startRegistries(t)
+	return newUsernsWorldIn(t, cluster, func(t *testing.T, values ...string) { cluster.install(t, append(values, "profile=")...) })
+}
+
+// newUsernsWorldIn needs running registries. It gives the chart's values to install.
+func newUsernsWorldIn(t *testing.T, cluster *cowWorld, install func(*testing.T, ...string)) *usernsWorld {
+	w := &usernsWorld{holderWorld: &holderWorld{cowWorld: cluster}}
 	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
 	w.s3 = s3test.Start(t, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
 	w.laptop = &laptop{world: w.world, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), relayPort)}
 	must(t, os.Mkdir(w.laptop.dir, 0o755))
 	must(t, os.WriteFile(filepath.Join(w.laptop.dir, "chapter"), []byte("one\n"), 0o644))
-	startRegistries(t)
 	// containerd names the layers of so deep an image by relative paths.
 	var layers [][]byte
 	for i := range toolsLayers {
@@ -78,7 +84,7 @@ func newUsernsWorld(t *testing.T) *usernsWorld {
 	w.tools = pushTools(t, "tools", "1.0", layers...)
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,
 		"--docker-server="+registryHost, "--docker-username="+registryUser, "--docker-password="+registryPassword)
-	w.install(t, append(w.gitValues(), "profile=", "controller.replicas=1", "credentials=true", "driver.gatewayOnly=false",
+	install(t, append(w.gitValues(), "controller.replicas=1", "credentials=true", "driver.gatewayOnly=false",
 		"kinds.git.enabled=true", "kinds.persistentVolumeClaim.enabled=true", "kinds.image.enabled=true", "kinds.secret.enabled=true",
 		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+w.s3.Endpoint, "kinds.bucket.region="+w.s3.Region, "kinds.bucket.ports={"+s3Port+"}",
 		"supervisor.shutdownDelaySeconds=1", // TestTwoNodes has the default

@@ -21,20 +21,15 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/node"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // TestWorkspacesInABucketLoseNothing ends a Pod of each runtime on the second node, and continues its workspace on the
 // first. The nodes have no shared volume. TestTwoNodes has an autoscaler's evictions.
 //
-//soak:also workspaces
+//soak:only workspaces
 func TestWorkspacesInABucketLoseNothing(t *testing.T) {
 	c, bucket := newTwoNodesWithBucket(t, nil)
-	faults := slices.Concat(
-		[]faultStep{{"a final save waits for an outage to end", bucket.outageDuringFinalSave}},
-		commonFaults(),
-		soak.Size(nil, append([]faultStep{{"the store proxy is killed during a save", proxyKilledDuringSave}}, furtherFaults()...)))
-	c.runFaults(t, faults)
+	c.runFaults(t, slices.Concat(bucket.commonFaults(), []faultStep{{"the store proxy is killed during a save", proxyKilledDuringSave}}, furtherFaults()))
 	bucket.wantNoCredential(t, c.first.world, c.second.world)
 }
 
@@ -77,6 +72,10 @@ func commonFaults() []faultStep {
 		{"the node reboots before the save", rebootBeforeSave},
 		{"a lost node returns", lostNodeReturns},
 	}
+}
+
+func (s *bucketStore) commonFaults() []faultStep {
+	return append([]faultStep{{"a final save waits for an outage to end", s.outageDuringFinalSave}}, commonFaults()...)
 }
 
 // furtherFaults are other causes of the same interruptions. The last one leaves the cluster without its namespace.
