@@ -2,6 +2,7 @@ package fscheck
 
 import (
 	"io/fs"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path"
@@ -10,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // objects is a store: what is in it stays when the filesystem is killed.
@@ -25,6 +28,7 @@ type bucket struct {
 	mu      sync.Mutex
 	store   objects
 	bug     string
+	random  *rand.Rand
 	bad     bool
 	files   map[string]*inode
 	handles map[int]*handle
@@ -42,8 +46,9 @@ type handle struct {
 	flags int
 }
 
-func newBucket(bug string) *bucket {
+func newBucket(bug string, seed uint64) *bucket {
 	b := &bucket{bug: bug, store: objects{files: map[string][]byte{}, folders: map[string]bool{}, version: map[string]int{}}}
+	b.random = rand.New(rand.NewPCG(seed, math.MaxUint64)) // the checker's streams count from 0
 	b.restart()
 	return b
 }
@@ -84,15 +89,15 @@ func (b *bucket) change(name string, do func()) syscall.Errno {
 		do()
 		b.store.version[name]++
 	}
-	if !b.bad || rand.IntN(3) == 0 {
+	if !b.bad || b.random.IntN(3) == 0 {
 		now()
 		return 0
 	}
-	switch version := b.store.version[name]; rand.IntN(3) {
+	switch version := b.store.version[name]; b.random.IntN(3) {
 	case 0:
 		now()
 	case 1:
-		time.AfterFunc(rand.N(40*time.Millisecond), func() {
+		time.AfterFunc(time.Duration(b.random.Int64N(int64(40*time.Millisecond))), func() {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			if b.store.version[name] == version || b.bug == "a store that was given up replaces a newer one" {
@@ -110,7 +115,7 @@ func (b *bucket) put(i *inode) syscall.Errno {
 		return 0
 	case i.broken:
 		return syscall.EIO
-	case b.bug == "a store is not made" && rand.IntN(20) == 0:
+	case b.bug == "a store is not made" && b.random.IntN(20) == 0:
 		i.dirty = false
 		return 0
 	}
@@ -154,7 +159,7 @@ func (b *bucket) rename(from, to string) syscall.Errno {
 	if i.broken {
 		return syscall.EIO
 	}
-	if rand.IntN(4) == 0 && !b.bad && b.put(i) == 0 {
+	if b.random.IntN(4) == 0 && !b.bad && b.put(i) == 0 {
 		return syscall.EXDEV // it is stored, and then cannot be copied
 	}
 	data := i.data
@@ -203,7 +208,7 @@ func (b *bucket) do(q call) (a response, _ error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q.Path, q.To = strings.TrimPrefix(q.Path, "/"), strings.TrimPrefix(q.To, "/")
-	if b.bad && q.Do != "close" && rand.IntN(10) == 0 {
+	if b.bad && q.Do != "close" && b.random.IntN(10) == 0 {
 		return response{Errno: syscall.EIO}, nil
 	}
 	if q.Path == "" && q.Do != "readdir" {
@@ -245,7 +250,7 @@ func (b *bucket) do(q call) (a response, _ error) {
 
 func (b *bucket) onHandle(h *handle, q call) (a response) {
 	writing := q.Do == "truncate" || q.writes()
-	if writing && b.bad && rand.IntN(5) == 0 {
+	if writing && b.bad && b.random.IntN(5) == 0 {
 		h.broken = true
 	}
 	if writing && h.broken && (q.Do != "truncate" || q.Offset != 0) {
@@ -296,7 +301,7 @@ func (b *bucket) onFolder(q call) syscall.Errno {
 }
 
 func checkBucket(t testing.TB, bug string, seed uint64, long time.Duration) {
-	b := newBucket(bug)
+	b := newBucket(bug, seed)
 	check(t, Options{
 		Dir: "/", Seed: seed, Duration: long,
 		MayRefuse:   func(_ string, errno syscall.Errno) bool { return errno == syscall.EXDEV },
@@ -304,11 +309,13 @@ func checkBucket(t testing.TB, bug string, seed uint64, long time.Duration) {
 	}, []caller{b, b, b}, 10*time.Millisecond)
 }
 
+//soak:also filesystems
 func TestABucketThatFailsPasses(t *testing.T) {
-	for range 2 {
+	seed := soak.Seed(t)
+	for run := range uint64(2) {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
-			checkBucket(t, "", rand.Uint64(), 2*time.Second)
+			checkBucket(t, "", seed+run, 2*time.Second)
 		})
 	}
 }

@@ -16,7 +16,7 @@
 //	}
 //
 //	func TestFilesystemKeepsItsFiles(t *testing.T) {
-//		fscheck.Check(t, fscheck.Options{Dir: mounted(t), Seed: rand.Uint64(), Duration: time.Minute})
+//		fscheck.Check(t, fscheck.Options{Dir: mounted(t), Seed: soak.Seed(t), Duration: time.Minute})
 //	}
 //
 // A failure prints the seed and the history of the file. Every 8 bytes written encode their

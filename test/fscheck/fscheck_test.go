@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 func TestMain(m *testing.M) {
@@ -23,11 +24,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
+//soak:also filesystems
 func TestADiskAndMemoryPass(t *testing.T) {
 	for name, parent := range map[string]string{"disk": "", "memory": "/dev/shm"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			Check(t, Options{Dir: emptyFolder(t, parent), Seed: rand.Uint64(), Duration: 2 * time.Second})
+			Check(t, Options{Dir: emptyFolder(t, parent), Seed: soak.Seed(t), Duration: 2 * time.Second})
 		})
 	}
 }
@@ -37,7 +39,7 @@ func TestAnotherUserMakesTheCalls(t *testing.T) {
 	if err := os.Chown(dir, 1234, 2345); err != nil {
 		t.Fatal(err)
 	}
-	Check(t, Options{Dir: dir, Seed: rand.Uint64(), Duration: 100 * time.Millisecond, UID: 1234, GID: 2345})
+	Check(t, Options{Dir: dir, Seed: 1, Duration: 100 * time.Millisecond, UID: 1234, GID: 2345})
 	info, err := os.Stat(filepath.Join(dir, shared))
 	if err != nil {
 		t.Fatal(err)

@@ -50,8 +50,21 @@ func (f *fault) check() error {
 type faults struct {
 	front *front
 
-	mu  sync.Mutex
-	now *fault // nil: no fault
+	mu     sync.Mutex
+	now    *fault // nil: no fault
+	random *rand.Rand
+}
+
+// newFaults has a fixed seed, so that the same requests meet the same faults in every run.
+func newFaults(front *front) *faults {
+	return &faults{front: front, random: rand.New(rand.NewPCG(1, 0))}
+}
+
+// fraction returns a random number that is at least 0, and less than 1.
+func (f *faults) fraction() float64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.random.Float64()
 }
 
 // begin replaces the fault that there is.
@@ -100,7 +113,7 @@ func (f *faults) match(operation string) *fault {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	met := f.now
-	if met == nil || met.operation != "" && met.operation != operation || met.times < 0 || met.share > 0 && rand.Float64() >= met.share {
+	if met == nil || met.operation != "" && met.operation != operation || met.times < 0 || met.share > 0 && f.random.Float64() >= met.share {
 		return &fault{}
 	}
 	if met.times == 1 {

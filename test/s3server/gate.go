@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math/rand/v2"
 	"net/http"
 	"regexp"
 	"strings"
@@ -33,8 +32,8 @@ func (g *gate) serve(c fiber.Ctx) error {
 	defer drain(c)
 	bucket, key, _ := strings.Cut(strings.TrimPrefix(c.Path(), "/"), "/")
 	operation := operationOf(c, key)
-	g.count(operation)
 	met := g.faults.match(operation)
+	g.count(operation) // only now, so that a test that sees the count may end the fault
 	switch met.kind {
 	case faultHang, faultStall:
 		<-met.over
@@ -50,7 +49,7 @@ func (g *gate) serve(c fiber.Ctx) error {
 		}
 		select {
 		case <-met.over:
-		case <-time.After(rand.N(lateness)):
+		case <-time.After(time.Duration(g.faults.fraction() * float64(lateness))):
 		}
 	}
 	err := g.execute(c, bucket)
@@ -58,7 +57,7 @@ func (g *gate) serve(c fiber.Ctx) error {
 	case faultLost:
 		_ = c.RequestCtx().Conn().Close()
 	case faultCut, faultSlow:
-		spoil(c, met)
+		g.spoil(c, met)
 	}
 	return err
 }

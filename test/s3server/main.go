@@ -49,7 +49,7 @@ func main() {
 func run(args []string, stdin io.Reader, stdout io.Writer) error {
 	flags := flag.NewFlagSet("s3server", flag.ContinueOnError)
 	dir := flags.String("dir", "", "the folder whose folders are the buckets (its filesystem must have user.* attributes)")
-	listen := flags.String("listen", "127.0.0.1:0", "where S3 listens")
+	listen := flags.String("listen", "127.0.0.1:0", "the IPv4 address where S3 listens")
 	control := flags.String("control", "127.0.0.1:0", "where the control port listens")
 	region := flags.String("region", "us-east-1", "the region of every bucket")
 	secure := flags.Bool("tls", false, "serve TLS with a certificate of the server's own making")
@@ -102,7 +102,7 @@ func run(args []string, stdin io.Reader, stdout io.Writer) error {
 	if err != nil {
 		return err
 	}
-	faults := &faults{front: front}
+	faults := newFaults(front)
 	gate := &gate{faults: faults, sessions: sessions, counts: map[string]int{}}
 	listening := make(chan struct{})
 	config.S3Options = []s3api.Option{

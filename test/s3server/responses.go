@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"time"
 
@@ -35,7 +34,7 @@ func page(c fiber.Ctx) error {
 }
 
 // spoil sends a response with a body itself, truncated or slowly, and then closes the connection.
-func spoil(c fiber.Ctx, by *fault) {
+func (g *gate) spoil(c fiber.Ctx, by *fault) {
 	if c.Method() == http.MethodHead {
 		return
 	}
@@ -49,7 +48,7 @@ func spoil(c fiber.Ctx, by *fault) {
 		return
 	}
 	if by.kind == faultCut {
-		body = io.LimitReader(body, rand.Int64N(int64(size)))
+		body = io.LimitReader(body, int64(g.faults.fraction()*float64(size)))
 	} else {
 		body = &slowly{from: body, until: by.over}
 	}

@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -68,11 +66,7 @@ type model struct {
 // randomEdits checks that a copy's changes are lost only by a discard or the Pod's end, and never reach another
 // user, or one who may not mount the base. NODE_MOUNTS_SEED repeats the edits of a run, but not their timing.
 func randomEdits(t *testing.T, c *cluster) {
-	seed, steps := soak.Size(1, rand.Uint64()), soak.Size(18, 500)
-	if given, err := strconv.ParseUint(os.Getenv("NODE_MOUNTS_SEED"), 10, 64); err == nil {
-		seed = given
-	}
-	t.Logf("NODE_MOUNTS_SEED=%d", seed)
+	seed, steps := soak.Seed(t), soak.Size(18, 500)
 	m := &model{
 		edited: newEdited(t, c), rand: rand.New(rand.NewPCG(seed, 0)),
 		bindings: map[string]modelBinding{}, pods: map[string]*modelPod{}, denied: map[request]bool{},

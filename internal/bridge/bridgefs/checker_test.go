@@ -18,9 +18,9 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-func (c *chain) options() fscheck.Options {
+func (c *chain) options(t *testing.T) fscheck.Options {
 	return fscheck.Options{
-		Dir: c.mount, Seed: rand.Uint64(), Duration: soak.Size(10*time.Second, 10*time.Minute), InPlace: true, WriteBackend: c.edit,
+		Dir: c.mount, Seed: soak.Seed(t), Duration: soak.Size(10*time.Second, 10*time.Minute), InPlace: true, WriteBackend: c.edit,
 		ReadBackend: func(name string) ([]byte, error) { return os.ReadFile(filepath.Join(c.laptop, name)) },
 		IsTemporary: func(name string) bool { return strings.HasSuffix(name, saving) },
 	}
@@ -28,7 +28,7 @@ func (c *chain) options() fscheck.Options {
 
 // outageOptions adds network outages that may outlast the stall timeout.
 func (c *chain) outageOptions(t *testing.T) fscheck.Options {
-	o := c.options()
+	o := c.options(t)
 	// The laptop closes its files after the stall timeout, and one that was removed is gone then.
 	o.MayRefuse = func(operation string, err syscall.Errno) bool {
 		return strings.HasSuffix(operation, " removed") && err == syscall.ESTALE
@@ -75,7 +75,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	t.Run("a link that works", func(t *testing.T) {
 		t.Parallel()
 		c := start(t, 2*time.Millisecond)
-		fscheck.Check(t, c.options())
+		fscheck.Check(t, c.options(t))
 	})
 	t.Run("outages that outlast the stall timeout", func(t *testing.T) {
 		t.Parallel()
@@ -85,7 +85,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	t.Run("without a watcher", func(t *testing.T) {
 		t.Parallel()
 		c := start(t, 2*time.Millisecond, polling, manyCachedFiles)
-		o := c.options()
+		o := c.options(t)
 		o.WriteBackend = func(name string, content []byte, inPlace bool) error {
 			defer await.Expiry(pollDelay - notifyDelay)
 			return c.edit(name, content, inPlace)
@@ -103,7 +103,7 @@ func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
 			t.Parallel()
 			c := start(t, 40*time.Millisecond, watch, manyCachedFiles)
 			c.far.Throttle(100_000_000 / 8)
-			o := c.options()
+			o := c.options(t)
 			o.Workers, o.Processes, o.LargeFiles, o.WriteBackend = 32, 32, true, nil
 			ctx, stop := context.WithTimeout(t.Context(), o.Duration)
 			var stalls sync.WaitGroup

@@ -3,7 +3,6 @@ package bridgefs_test
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -168,7 +167,7 @@ func TestSandboxOnlyDirectoriesPassTheChecker(t *testing.T) {
 	c, _ := startSandboxOnly(t, 1<<30, "")
 	dir := filepath.Join(c.mount, "node_modules")
 	must(t, os.Mkdir(dir, 0o755))
-	fscheck.Check(t, fscheck.Options{Dir: dir, Seed: rand.Uint64(), Duration: soak.Size(2*time.Second, 2*time.Minute)})
+	fscheck.Check(t, fscheck.Options{Dir: dir, Seed: soak.Seed(t), Duration: soak.Size(2*time.Second, 2*time.Minute)})
 }
 
 // The mount itself is writable here, so the kernel does not refuse.

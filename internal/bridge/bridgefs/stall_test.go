@@ -3,7 +3,6 @@ package bridgefs_test
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // stall is longer than it takes both peers to drop a silent connection.
@@ -70,10 +70,13 @@ func TestGitCheckoutWaitsThroughAnOutage(t *testing.T) {
 }
 
 // The connection breaks again and again, before or after the laptop has executed a request.
+//
+//soak:also filesystems
 func TestAppendsAndRenamesTakeEffectOnce(t *testing.T) {
 	t.Parallel()
 	c := start(t, 10*time.Millisecond)
 	const count = 60
+	random := soak.Rand(t)
 	_, done := c.background(t, fmt.Sprintf(`mkdir 0; exec 3>>log 4<>removed; rm removed
 		for i in $(seq %d); do echo $i >&3; mv -T $((i-1)) $i; echo $i >&4; done`, count))
 	for running := true; running; {
@@ -81,7 +84,7 @@ func TestAppendsAndRenamesTakeEffectOnce(t *testing.T) {
 		case err := <-done:
 			must(t, err)
 			running = false
-		case <-time.After(time.Duration(200+rand.IntN(100)) * time.Millisecond):
+		case <-time.After(time.Duration(200+random.IntN(100)) * time.Millisecond):
 			if c.folder.Activity().Mounts > 0 {
 				c.near.Cut()
 				c.near.Restore()

@@ -3,7 +3,6 @@ package share
 import (
 	"bytes"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -52,10 +51,11 @@ func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 
 	s := &session{folder: f, files: map[uint64]*os.File{}}
 	words := []string{"", ".", "..", "a", "b", "up", "link", "root", "secret", "file", "fifo", "swapped", "new", "/", "shared", "hidden", "c", "a/b", "\x00", "Up", "ｕｐ", "..\\", outside}
-	word := func() string { return words[rand.IntN(len(words))] }
+	random := soak.Rand(t)
+	word := func() string { return words[random.IntN(len(words))] }
 	path := func() string {
 		var parts []string
-		for range rand.IntN(4) {
+		for range random.IntN(4) {
 			parts = append(parts, word())
 		}
 		return strings.Join(parts, "/")
@@ -63,9 +63,9 @@ func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 	done := map[wire.Operation]int{}
 	for n := 0; n < tries || len(done) < int(wire.OpFlush) && n < 10*tries; n++ { // some are seldom possible
 		req := &wire.Request{
-			Operation: wire.Operation(1 + rand.IntN(int(wire.OpFlush))), At: wire.FileRef{Path: path(), Handle: max(1, s.lastHandle-rand.Uint64N(20))}, To: wire.FileRef{Path: path()},
-			Name: word(), NewName: word(), Names: []string{word(), word()}, Size: 100, Flags: wire.Flags(rand.IntN(64)),
-			Mask: wire.AttrMask(rand.IntN(16)), Mode: 0o777, Text: []string{secret, "../secret", "hidden", path()}[rand.IntN(4)], Data: []byte("changed"),
+			Operation: wire.Operation(1 + random.IntN(int(wire.OpFlush))), At: wire.FileRef{Path: path(), Handle: max(1, s.lastHandle-random.Uint64N(20))}, To: wire.FileRef{Path: path()},
+			Name: word(), NewName: word(), Names: []string{word(), word()}, Size: 100, Flags: wire.Flags(random.IntN(64)),
+			Mask: wire.AttrMask(random.IntN(16)), Mode: 0o777, Text: []string{secret, "../secret", "hidden", path()}[random.IntN(4)], Data: []byte("changed"),
 		}
 		reply := &wire.Reply{}
 		if s.dispatch(req, reply) == nil {

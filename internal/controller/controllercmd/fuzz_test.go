@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"slices"
@@ -153,9 +152,7 @@ func (c cluster) mutations() (all []mutation) {
 	text, err := os.ReadFile("testdata/objects/seeds.yaml")
 	c.must(err)
 	sampleOneIn := soak.Size(12, 1)
-	seed := rand.Uint64()
-	c.Logf("the random seed is %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
+	random := soak.Rand(c)
 	for _, crd := range c.ownCRDs() {
 		kind, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "kind")
 		covered := map[string]bool{"": true, ".apiVersion": true, ".kind": true, ".metadata": true}

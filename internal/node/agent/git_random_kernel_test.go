@@ -60,12 +60,9 @@ func (w workTree) backdate(start time.Time, last *time.Time) (files []string) {
 //soak:also workspaces
 func TestRandomOperationsHaveTheSameResultInACopyAndInAClone(t *testing.T) {
 	t.Parallel()
-	seeds, steps := []uint64{1}, soak.Size(90, 300)
-	for range soak.Size(0, 10) {
-		seeds = append(seeds, rand.Uint64())
-	}
-	for _, seed := range seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { compareWithClone(t, rand.New(rand.NewPCG(seed, 0)), steps) })
+	seed, steps := soak.Seed(t), soak.Size(90, 300)
+	for run := range soak.Size[uint64](1, 11) {
+		t.Run(fmt.Sprint(run), func(t *testing.T) { compareWithClone(t, rand.New(rand.NewPCG(seed, run)), steps) })
 	}
 }
 
@@ -120,12 +117,9 @@ func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
 //soak:also workspaces
 func TestRandomRewindsGiveAWorkspaceTheFilesOfThatTurn(t *testing.T) {
 	t.Parallel()
-	seeds := []uint64{1}
-	for range soak.Size(0, 5) {
-		seeds = append(seeds, rand.Uint64())
-	}
-	for _, seed := range seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { rewindRandomly(t, rand.New(rand.NewPCG(seed, 0)), soak.Size(12, 80)) })
+	seed := soak.Seed(t)
+	for run := range soak.Size[uint64](1, 6) {
+		t.Run(fmt.Sprint(run), func(t *testing.T) { rewindRandomly(t, rand.New(rand.NewPCG(seed, run)), soak.Size(12, 80)) })
 	}
 }
 

@@ -1,11 +1,11 @@
 package agent_test
 
 import (
-	"math/rand/v2"
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // The requests of the save that is cut off have any fault, and arrive while later agents work. All others are duplicated.
@@ -14,12 +14,11 @@ import (
 func TestAPowerCutWithLateRequestsLosesNoSyncedWrite(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	seed := rand.Uint64()
-	t.Logf("the seed is %d", seed)
+	random := soak.Rand(t)
 	duplicating := storagetest.Conditions{Choose: storagetest.Always(storagetest.Duplicated), LateOneIn: 3}
-	network := n.UseStoreProxy(seed)
+	network := n.UseStoreProxy(random.Uint64())
 	network.SetConditions(duplicating)
-	cutPowerDuringSaves(t, n, func() (end func()) {
+	cutPowerDuringSaves(t, n, random, func() (end func()) {
 		network.SetConditions(storagetest.Conditions{FaultOneIn: 2})
 		return func() { network.SetConditions(duplicating) }
 	})

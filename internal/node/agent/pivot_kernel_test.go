@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -406,11 +405,12 @@ func TestATenantWhoRacesTheHelperReachesNothingAndMakesNothingWritable(t *testin
 	}
 	names := []string{"/srv", "/dev", "/proc", "/mnt", rootfs.LauncherDir}
 	targets := []string{outside, "../../../../.." + outside, "/proc/1/root" + outside, "/proc/self/cwd", "/", settingsPath, grant.DefaultMountPath}
+	random := soak.Rand(t)
 	for round := range soak.Size(2, 100) * len(names) {
 		dir := newVolume(t, p.N)
 		raced, link := dir+names[round%len(names)], dir+"/link"
 		must(t, errors.Join(os.Chown(dir, highRange, highRange), os.Chmod(dir, 0o755), os.Mkdir(raced, fs.ModePerm), os.Chown(raced, highRange, highRange)))
-		must(t, os.Symlink(targets[rand.IntN(len(targets))], link))
+		must(t, os.Symlink(targets[random.IntN(len(targets))], link))
 		racing, stop := context.WithCancel(t.Context())
 		var racer sync.WaitGroup
 		racer.Go(func() {

@@ -164,12 +164,12 @@ func TestAPowerCutLosesNoSyncedWriteAndNoLowerLayer(t *testing.T) {
 	must(t, os.RemoveAll(storeDir(n.Node, "deps@deleted")))
 	down.Store(true)
 
-	rounds := soak.Size(3, 40)
+	rounds, random := soak.Size(3, 40), soak.Rand(t)
 	var synced []string
 	for range rounds {
 		p.RequestSave(mountedCopy(p, "fork").ID)
 		p.Reconcile()
-		synced = append(synced, cutWhileWriting(t, p, []string{"app", "copied", "fork"}, 2+rand.IntN(60), cut)...)
+		synced = append(synced, cutWhileWriting(t, p, []string{"app", "copied", "fork"}, 2+random.IntN(60), cut)...)
 		rebootDisks(t, p, root, claim)
 		startAgain(p)
 		for _, path := range synced {
@@ -222,12 +222,12 @@ func takeAllSpace(t *testing.T, filler *os.File) {
 }
 
 // changeRandomly makes one change to a file and to want, its expected content.
-func changeRandomly(f, direct *os.File, want, aligned []byte) error {
+func changeRandomly(random *rand.Rand, f, direct *os.File, want, aligned []byte) error {
 	const block = 4096
-	size := (1 + rand.IntN(len(aligned)/block)) * block
-	at := rand.IntN((len(want)-size)/block) * block
+	size := (1 + random.IntN(len(aligned)/block)) * block
+	at := random.IntN((len(want)-size)/block) * block
 	part, fd := want[at:at+size], int(f.Fd())
-	switch op := rand.IntN(5); op {
+	switch op := random.IntN(5); op {
 	case 0:
 		return unix.Fallocate(fd, 0, int64(at), 16*int64(size))
 	case 1, 2:
@@ -236,12 +236,13 @@ func changeRandomly(f, direct *os.File, want, aligned []byte) error {
 	case 3:
 		f = direct
 	}
-	copy(aligned, bytes.Repeat([]byte{byte(1 + rand.IntN(255))}, size))
+	copy(aligned, bytes.Repeat([]byte{byte(1 + random.IntN(255))}, size))
 	copy(part, aligned)
 	_, err := f.WriteAt(aligned[:size], int64(at))
 	return err
 }
 
+//soak:also workspaces
 func TestATenantSeesNoErrorWhileSomethingElseKeepsTheNodesDiskFull(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
@@ -262,9 +263,10 @@ func TestATenantSeesNoErrorWhileSomethingElseKeepsTheNodesDiskFull(t *testing.T)
 	aligned, err := unix.Mmap(-1, 0, 32<<10, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	must(t, errors.Join(err, f.Truncate(int64(len(want)))))
 	defer func() { must(t, unix.Munmap(aligned)) }()
+	random := soak.Rand(t)
 	for range 30 {
 		for range 30 {
-			must(t, changeRandomly(f, direct, want, aligned))
+			must(t, changeRandomly(random, f, direct, want, aligned))
 		}
 		must(t, f.Sync())
 		takeAllSpace(t, filler) // including any hole that was punched into the image

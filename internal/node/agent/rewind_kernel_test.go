@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -327,13 +326,14 @@ func TestAPowerCutDuringARewindLosesNeitherState(t *testing.T) {
 	}
 	want, target := writeState("target"), mustSave(p, "w").Newest().Number
 	isRewinding := func() bool { found, _ := filepath.Glob(n.Overlay.Root + "/copies/*/rewinding"); return len(found) > 0 }
+	random := soak.Rand(t)
 	for round := range soak.Size(2, 40) {
 		present := writeState(fmt.Sprint("present", round))
 		requestRewind(p, target)
 		await.Until(t, "the unmount", func() bool { p.Reconcile(); return p.Status() == nil || !headOf(n).Rewind.Pending })
 		// Every other cut comes from the save on, and the others once the content changes.
 		await.Within(2*time.Minute).Every(100*time.Microsecond).Until(t, "the rewind", func() bool { return round%2 == 0 || isRewinding() || !headOf(n).Rewind.Pending })
-		for range rand.IntN(30) {
+		for range random.IntN(30) {
 			headOf(n)
 		}
 		// The store goes first. The agent outlives the cut, and would otherwise commit its disk's EIO as the rewind's result.

@@ -338,11 +338,11 @@ func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 //soak:also workspaces
 func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 	t.Parallel()
-	cutPowerDuringSaves(t, agenttest.NewNode(t), func() (end func()) { return func() {} })
+	cutPowerDuringSaves(t, agenttest.NewNode(t), soak.Rand(t), func() (end func()) { return func() {} })
 }
 
 // cutPowerDuringSaves calls disturb before each save that it cuts off, and its result before the node starts again.
-func cutPowerDuringSaves(t *testing.T, n *agenttest.Node, disturb func() (end func())) {
+func cutPowerDuringSaves(t *testing.T, n *agenttest.Node, random *rand.Rand, disturb func() (end func())) {
 	n.StopAgent()
 	root, claim := mountExt4(t, n.Root, "256M"), mountExt4(t, n.SharedVolume, "128M")
 	m := workspaceOf(enableCopyOnWrite(n), scratch("w"))
@@ -362,7 +362,7 @@ func cutPowerDuringSaves(t *testing.T, n *agenttest.Node, disturb func() (end fu
 		endDisturbance := disturb()
 		p.RequestSave(mountedCopy(p, "w").ID)
 		p.Reconcile()
-		synced = append(synced, cutWhileWriting(t, p, []string{"w"}, 1+rand.IntN(20), func() {
+		synced = append(synced, cutWhileWriting(t, p, []string{"w"}, 1+random.IntN(20), func() {
 			if round%2 == 0 {
 				root.cutPower()
 				claim.cutPower()
@@ -372,7 +372,7 @@ func cutPowerDuringSaves(t *testing.T, n *agenttest.Node, disturb func() (end fu
 			terminate(n, p)
 			must(t, p.Ctr.Stop())
 			p.Reconcile()
-			for range rand.IntN(100) { // at any of its steps
+			for range random.IntN(100) { // at any of its steps
 				headOf(n)
 			}
 			root.cutPower()

@@ -337,9 +337,7 @@ func TestRandomSavesRewindsAndDropsWithFaultsKeepTheBoundAndEveryCheckpoint(t *t
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			seed := rand.Uint64()
-			t.Logf("the seed is %d", seed)
-			m := &model{workspace: newWorkspaceIn(t, c.storage), medium: c.medium, random: rand.New(rand.NewPCG(seed, 0)), content: files{}}
+			m := &model{workspace: newWorkspaceIn(t, c.storage), medium: c.medium, random: soak.Rand(t), content: files{}}
 			// The budget has room for a pin. The larger size is for the records, whose share is far higher than in a real workspace.
 			m.withLimits(size*5/4, size)
 			m.strays = map[string]bool{}

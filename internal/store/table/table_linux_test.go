@@ -3,7 +3,6 @@ package table_test
 import (
 	"bytes"
 	"log/slog"
-	"math/rand/v2"
 	"os"
 	"runtime"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/table"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // large is a number of keys whose tables do not stay on the heap.
@@ -25,13 +25,15 @@ func hasMappedFile(t *testing.T, dir string) bool {
 	return bytes.Contains(mappings, []byte(dir+"/"))
 }
 
+//soak:also workspaces
 func TestTablesKeepTheirValuesWhileTheyGrowIntoFiles(t *testing.T) {
 	space := table.Space{Dir: t.TempDir()}
 	sparse := table.NewMap[uint64, int](space)
 	dense := table.NewDense[int](space)
 	want := map[uint64]int{}
+	random := soak.Rand(t)
 	for i := range large {
-		key := rand.Uint64N(2 * large)
+		key := random.Uint64N(2 * large)
 		sparse.Set(key, i)
 		dense.Set(key, i)
 		want[key] = i
