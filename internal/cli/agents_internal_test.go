@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/cli/printer"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 // seen is what an agent sees on a node with one Pod.
@@ -146,7 +147,7 @@ func TestACertificateErrorIsNotReportedAsAnUnreachableServer(t *testing.T) {
 		"not trusted":  {&tls.Config{}, server.URL, "the API server's certificate is not trusted: check certificate-authority"},
 		"another name": {&tls.Config{RootCAs: trusted, ServerName: "kubernetes.example.net"}, server.URL, "the API server's certificate is for another name"},
 		"expired":      {&tls.Config{RootCAs: trusted, Time: func() time.Time { return server.Certificate().NotAfter.Add(time.Hour) }}, server.URL, "the API server's certificate has expired"},
-		"silent":       {&tls.Config{}, "https://127.0.0.1:1", "the API server does not respond"},
+		"silent":       {&tls.Config{}, "https://127.0.0.1:" + ports.Reserve(t), "the API server does not respond"},
 	} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: c.config}}
 		_, err := client.Get(c.url) //nolint:bodyclose // each of them fails

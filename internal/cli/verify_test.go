@@ -26,6 +26,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 // verified is a cluster as verify sees it: a real API server, in front of which
@@ -318,7 +319,7 @@ func probeOfNoNode(t *testing.T, v *verified) {
 
 func TestAnUnreachableClusterIsAnErrorAndNotAFailedCheck(t *testing.T) {
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
-	must(t, writeKubeconfig(&rest.Config{Host: "http://127.0.0.1:1"}, "default", kubeconfig))
+	must(t, writeKubeconfig(&rest.Config{Host: "http://127.0.0.1:" + ports.Reserve(t)}, "default", kubeconfig))
 	got := run(t, "verify", "--kubeconfig", kubeconfig)
 	if got.status != 1 || got.out != "" || !strings.HasPrefix(got.err, "error: list the agents' DaemonSets: ") || !strings.Contains(got.err, "hint: ") {
 		t.Errorf("%+v", got)

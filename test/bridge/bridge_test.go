@@ -29,6 +29,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -262,9 +263,9 @@ func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 	must(t, os.Mkdir(thesis, 0o755))
 	must(t, os.WriteFile(filepath.Join(thesis, "chapter"), []byte("one"), 0o644))
 	must(t, os.Mkdir("/mnt/thesis", 0o755))
-	state := "--state " + filepath.Join(t.TempDir(), "bridges.json")
+	flags := "--state " + filepath.Join(t.TempDir(), "bridges.json") + " --listen 127.0.0.1:" + ports.Reserve(t)
 
-	first, at := startRelay(t, state)
+	first, at := startRelay(t, flags)
 	share := run(t, "node-mounts share --writable "+thesis, "NODE_MOUNTS_RELAY=http://"+at.Address, token)
 	run(t, share.mountCommand()).until("connected")
 	share.until("mounted in 1 sandbox")
@@ -273,7 +274,7 @@ func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 		t.Errorf("the relay ends with %d", status)
 	}
 	share.until("no sandbox is connected")
-	startRelay(t, state+" --listen "+at.Address)
+	startRelay(t, flags)
 	share.until("mounted in 1 sandbox")
 	// The sandbox's side knows it a moment later.
 	for late := time.Now().Add(20 * time.Second); ; {
@@ -321,7 +322,7 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 		{"node-mounts-relay", "NODE_MOUNTS_RELAY_TOKEN is not set", 2, nil},
 		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid b " + dir, "NODE_MOUNTS_BRIDGE_TOKEN is not set", 2, nil},
 		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid c " + dir, "does not match --bridge-uid", 2, nil},
-		{"node-mounts-bridge --relay-url ws://127.0.0.1:1/bridges/b --bridge-uid b --wait 1s " + dir, "the relay cannot be reached: dial tcp", 1, []string{"NODE_MOUNTS_BRIDGE_TOKEN=x#" + strings.Repeat("A", 43)}},
+		{"node-mounts-bridge --relay-url ws://127.0.0.1:" + ports.Reserve(t) + "/bridges/b --bridge-uid b --wait 1s " + dir, "the relay cannot be reached: dial tcp", 1, []string{"NODE_MOUNTS_BRIDGE_TOKEN=x#" + strings.Repeat("A", 43)}},
 	} {
 		p := run(t, c.script, c.env...)
 		p.until(c.want)

@@ -17,7 +17,6 @@ type front struct {
 
 	mu       sync.Mutex
 	listener net.Listener
-	held     int // a socket that reserves the port while it is closed
 	conns    map[net.Conn]struct{}
 	stalled  chan struct{} // nil, or closed when bytes may flow
 }
@@ -26,7 +25,11 @@ type front struct {
 const step = 256 << 10
 
 func newFront(address, backend string) (*front, error) {
-	l, err := net.Listen("tcp", address)
+	reserved, err := reservePort(address)
+	if err != nil {
+		return nil, fmt.Errorf("reserving the port of %s: %w", address, err)
+	}
+	l, err := net.ListenTCP("tcp4", reserved)
 	if err != nil {
 		return nil, err
 	}
@@ -104,45 +107,46 @@ func (f *front) refuse() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	_ = f.listener.Close()
-	f.listener, f.held = nil, holdPort(f.addr)
+	f.listener = nil
 	for conn := range f.conns {
 		_ = conn.Close()
 	}
 }
 
-// holdPort binds the port without listening: connections are refused, and no other process is assigned
-// the port. It returns a descriptor, or -1 on failure.
-func holdPort(at net.Addr) int {
-	addr, ok := at.(*net.TCPAddr)
-	if !ok || addr.IP.To4() == nil {
-		return -1
+// reservePort binds an IPv4 address until the process exits, and returns it with its port. The socket never listens. So
+// without a listener connections are refused, and still no other process is assigned the port.
+func reservePort(address string) (*net.TCPAddr, error) {
+	addr, err := net.ResolveTCPAddr("tcp4", address)
+	if err != nil {
+		return nil, err
 	}
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return -1
+		return nil, err
 	}
 	// SO_REUSEADDR allows a second bind, as long as neither socket listens.
-	err = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
-	if err == nil {
-		err = syscall.Bind(fd, &syscall.SockaddrInet4{Port: addr.Port, Addr: [4]byte(addr.IP.To4())})
+	if err := syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1); err != nil {
+		return nil, err
 	}
+	wanted := &syscall.SockaddrInet4{Port: addr.Port}
+	copy(wanted.Addr[:], addr.IP.To4())
+	if err := syscall.Bind(fd, wanted); err != nil {
+		return nil, err
+	}
+	bound, err := syscall.Getsockname(fd)
 	if err != nil {
-		_ = syscall.Close(fd)
-		return -1
+		return nil, err
 	}
-	return fd
+	addr.Port = bound.(*syscall.SockaddrInet4).Port
+	return addr, nil
 }
 
 func (f *front) listen() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	l, err := net.Listen("tcp", f.addr.String())
+	l, err := net.Listen("tcp4", f.addr.String())
 	if err != nil {
 		return fmt.Errorf("the port was taken while it was closed: %w", errors.Unwrap(err))
-	}
-	if f.held >= 0 {
-		_ = syscall.Close(f.held)
-		f.held = -1
 	}
 	f.listener = l
 	go f.accept(l)

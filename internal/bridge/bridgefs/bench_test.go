@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 // benchContent fills the shared folder. Each mount has its own repository, because git writes to it.
@@ -101,7 +102,8 @@ func sshfs(b *testing.B, folder string, distance time.Duration) (mount string, l
 	}
 	dir := b.TempDir()
 	shell(b, dir, "", `mkdir -p /run/sshd mnt; for k in host user; do ssh-keygen -q -t ed25519 -N '' -f $k; done`)
-	config := fmt.Sprintf("Port 22022\nListenAddress 127.0.0.1\nHostKey %[1]s/host\nAuthorizedKeysFile %[1]s/user.pub\nStrictModes no\nSubsystem sftp internal-sftp\nUsePAM no\nPidFile none\n", dir)
+	address := "127.0.0.1:" + ports.Reserve(b)
+	config := fmt.Sprintf("ListenAddress %[2]s\nHostKey %[1]s/host\nAuthorizedKeysFile %[1]s/user.pub\nStrictModes no\nSubsystem sftp internal-sftp\nUsePAM no\nPidFile none\n", dir, address)
 	if err := os.WriteFile(filepath.Join(dir, "config"), []byte(config), 0o600); err != nil {
 		b.Fatal(err)
 	}
@@ -110,7 +112,7 @@ func sshfs(b *testing.B, folder string, distance time.Duration) (mount string, l
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { _ = d.Process.Kill(); _ = d.Wait() })
-	link = bridgetest.NewProxy(b, "127.0.0.1:22022", distance/2)
+	link = bridgetest.NewProxy(b, address, distance/2)
 	_, port, _ := strings.Cut(link.Address(), ":")
 	at := filepath.Join(dir, "mnt")
 	await.NoError(b, "sshd listens, and sshfs mounts", func() error {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 func write(t *testing.T, dir string, files map[string]string) {
@@ -54,7 +55,7 @@ func TestAFailedStartHasOneErrorAndOneHint(t *testing.T) {
 	with := func(config string, more ...string) []string {
 		return append([]string{"--node-id", "a", "--config", configFile(t, config)}, more...)
 	}
-	invalid, unreachable, lockedRoot := configFile(t, "\tnot: [yaml\n"), kubeconfig(t, "http://127.0.0.1:1"), t.TempDir()
+	invalid, unreachable, lockedRoot := configFile(t, "\tnot: [yaml\n"), kubeconfig(t, "http://127.0.0.1:"+ports.Reserve(t)), t.TempDir()
 	first, err := journal.Open(filepath.Join(lockedRoot, "journal"))
 	if err != nil {
 		t.Fatal(err)

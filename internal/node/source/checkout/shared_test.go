@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 func TestRequestsWithAndWithoutCredentialsShareOneCloneOfAPublicCommit(t *testing.T) {
@@ -141,13 +142,14 @@ func TestAllUnreachableServersProduceTheSameMessage(t *testing.T) {
 	stranger, trusts := other(t, func(http.ResponseWriter, *http.Request) {})
 	open := strings.TrimPrefix(stranger.URL, "https://")
 	plain := gitserver.StartSSH(t, w.repos).Address().String()
+	closed := "127.0.0.9:" + ports.Reserve(t)
 	w.open(nil, trusts, func(c *checkout.Config) {
 		c.CA = nil
-		c.Network.Allow = append(c.Network.Allow, mustAddress("127.0.0.9:9"), mustAddress(plain))
+		c.Network.Allow = append(c.Network.Allow, mustAddress(closed), mustAddress(plain))
 	})
 	key := &checkout.Credential{SSHKey: gitserver.NewKey(t), KnownHosts: []byte("h")}
 	var texts []string
-	for _, url := range []string{"https://" + open + "/a", "https://127.0.0.9:9/a", "https://" + plain + "/a", "ssh://git@127.0.0.9:9/a", "ssh://git@" + open + "/a"} {
+	for _, url := range []string{"https://" + open + "/a", "https://" + closed + "/a", "https://" + plain + "/a", "ssh://git@" + closed + "/a", "ssh://git@" + open + "/a"} {
 		r := checkout.Request{URL: url, Revision: strings.Repeat("ab", 20)}
 		if strings.HasPrefix(url, "ssh") {
 			r.Credential = key
