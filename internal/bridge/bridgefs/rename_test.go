@@ -33,7 +33,7 @@ func TestARenamedWorkingDirectoryStillShowsItsFiles(t *testing.T) {
 
 // A list that is too long for one message is refused, never cut short: with an error after which ls ends.
 func TestADirectoryWithTooManyNamesIsRefused(t *testing.T) {
-	c := start(t, 0)
+	c := start(t, 0, manyCachedFiles)
 	long := strings.Repeat("n", 240)
 	dir := c.fill(t, wire.MaxMessageSize/len(long), long)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // it would go on for ever
@@ -41,13 +41,14 @@ func TestADirectoryWithTooManyNamesIsRefused(t *testing.T) {
 	if out, err := exec.CommandContext(ctx, "ls", "-U", dir).Output(); err == nil || len(out) > 0 || ctx.Err() != nil {
 		t.Errorf("ls prints %d bytes: %v, %v", len(out), err, ctx.Err())
 	}
-	begun := time.Now()
-	for i := range 20 {
+	const names = 20
+	before := c.folder.Activity().Requests
+	for i := range names {
 		_, err := os.Lstat(filepath.Join(dir, long+strconv.Itoa(i)))
 		must(t, err)
 	}
-	if took := time.Since(begun); took > 10*time.Second { // a list for each would be more, also on a busy machine
-		t.Errorf("finding 20 names takes %s", took)
+	if requests := c.folder.Activity().Requests - before; requests >= 2*names { // a list for each
+		t.Errorf("finding %d names takes %d requests", names, requests)
 	}
 }
 

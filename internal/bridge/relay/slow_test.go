@@ -11,20 +11,21 @@ import (
 )
 
 // connectBothSlowly connects both peers of a new bridge, and limits the client's link to rate bytes per second.
-func connectBothSlowly(t *testing.T, rate int) (client, mount *conn.Conn) {
+func connectBothSlowly(t *testing.T, rate int) (client, mount *conn.Conn, line *bridgetest.Proxy) {
 	t.Helper()
 	b := bridge(t, start(t, settings()))
 	address, _, _ := strings.Cut(strings.TrimPrefix(b.RelayURL, "ws://"), "/")
-	line := bridgetest.NewProxy(t, address, 0)
+	line = bridgetest.NewProxy(t, address, 0)
 	line.Throttle(rate)
-	return connectBothVia(t, strings.Replace(b.RelayURL, address, line.Address(), 1), b)
+	client, mount = connectBothVia(t, strings.Replace(b.RelayURL, address, line.Address(), 1), b)
+	return client, mount, line
 }
 
 // A system may take megabytes to send at once, and then no more until a third of them has gone. Over a slow
 // line that lasts for seconds.
 func TestASlowSenderDoesNotTimeOut(t *testing.T) {
 	t.Parallel()
-	client, mount := connectBothSlowly(t, 35_000)
+	client, mount, _ := connectBothSlowly(t, 35_000)
 	go receive(client)
 	go receive(mount)
 	go func() {
@@ -54,32 +55,18 @@ func receive(l *conn.Conn) {
 	}
 }
 
-// For example, a directory is listed while a large file is read.
-func TestAShortMessageDoesNotWaitForLongOnes(t *testing.T) {
+// A short message cannot overtake what the system has taken to send: for example, a directory is listed while a large
+// file is read. Package conn tests that it overtakes all the rest.
+func TestLittleOfALongMessageWaitsInTheSystemsBuffers(t *testing.T) {
 	t.Parallel()
-	client, mount := connectBothSlowly(t, 500_000)
+	const size, mostBuffered = 3 << 20, 3 << 19
+	client, mount, line := connectBothSlowly(t, 500_000)
 	go receive(client)
-	go func() {
-		for client.Send(wire.Message{Type: wire.MsgReply, Body: make([]byte, 1<<20)}) == nil {
-		}
-	}()
-	if _, err := mount.Receive(); err != nil { // by now the next long message is under way
+	go receive(mount)
+	if err := client.Send(wire.Message{Type: wire.MsgReply, Body: make([]byte, size)}); err != nil {
 		t.Fatal(err)
 	}
-	begun := time.Now()
-	if err := client.Send(wire.Message{Type: wire.MsgReply, ID: 7}); err != nil {
-		t.Fatal(err)
-	}
-	for {
-		m, err := mount.Receive()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if m.ID == 7 {
-			break
-		}
-	}
-	if took := time.Since(begun); took > 3*time.Second {
-		t.Errorf("it takes %s", took)
+	if buffered := size - line.Bytes(); buffered > mostBuffered {
+		t.Errorf("%d KiB have yet to cross the line", buffered>>10)
 	}
 }
