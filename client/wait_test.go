@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // statusOf returns a status for the request, with these mounts and failures.
@@ -39,13 +40,23 @@ func (p *pod) still(req client.Request, targets ...string) (grant.Status, error)
 	return st, err
 }
 
+// stillAfterReading repeats still until the wait has read the Pod's status before its timeout.
+func (p *pod) stillAfterReading(req client.Request, targets ...string) (st grant.Status, err error) {
+	p.t.Helper()
+	await.Until(p.t, "a wait has read the status", func() bool {
+		st, err = p.still(req, targets...)
+		return st.State != ""
+	})
+	return st, err
+}
+
 func waitContinuesWhilePending(t *testing.T, p *pod) {
 	req := p.grants(home("ada"), home("code"))
 	result := p.waits(req)
 	p.report(statusOf(req, nil, failures{"*": grant.CodeNotReady}))
 	fetching := statusOf(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
 	p.report(fetching)
-	st, err := p.still(req)
+	st, err := p.stillAfterReading(req)
 	if !reflect.DeepEqual(st, fetching) || err == nil || !strings.Contains(err.Error(), "still pending: code ("+string(grant.CodeNotReady)+")") {
 		t.Errorf("at the end of its time: %+v, %v", st, err)
 	}
@@ -64,7 +75,7 @@ func waitEndsWithAFailure(t *testing.T, p *pod) {
 		t.Errorf("%+v, %v", st, err)
 	}
 	// Who waits for the other alone goes on.
-	if st, err := p.still(req, "code"); !reflect.DeepEqual(st, want) || err == nil || strings.Contains(err.Error(), "ada") {
+	if st, err := p.stillAfterReading(req, "code"); !reflect.DeepEqual(st, want) || err == nil || strings.Contains(err.Error(), "ada") {
 		t.Errorf("%+v, %v", st, err)
 	}
 }

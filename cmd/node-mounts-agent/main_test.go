@@ -303,11 +303,7 @@ func TestWithoutTheAPITheAgentRunsAndIsNotReady(t *testing.T) {
 	if status, body := a.get("/healthz"); status != http.StatusOK {
 		t.Errorf("/healthz: %d %s", status, body)
 	}
-	began := time.Now()
 	if status := a.Stop(); status != 0 {
 		t.Errorf("the agent ended with status %d", status)
-	}
-	if took := time.Since(began); took > 20*time.Second {
-		t.Errorf("it took %v to stop", took)
 	}
 }

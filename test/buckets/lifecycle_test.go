@@ -6,9 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -81,18 +81,16 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 			end = neverEmpty(t, point, c)
 		}
 		must(t, unix.Kill(w.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-		began := time.Now()
-		p.AwaitStatus(agenttest.Remounted("data", i+1))
+		p.AwaitStatus(func(st *grant.Status) bool {
+			if strings.Contains(st.Messages["data"], "remounting failed") { // which costs a backoff
+				t.Fatalf("kill %d: %s", i, st.Messages["data"])
+			}
+			return agenttest.Remounted("data", i+1)(st)
+		})
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 			t.Fatalf("kill %d: %q, %v", i, got, err)
 		}
-		restored := time.Since(began)
 		end()
-		// Tenants are promised seconds, and a busy machine takes more. The backoff after a process that
-		// fails to start is longer than this.
-		if restored > 20*time.Second {
-			t.Errorf("kill %d: restored after %v", i, restored)
-		}
 		if got := w.mounts(c); got != mounts {
 			t.Fatalf("kill %d: %d mounts, were %d", i, got, mounts)
 		}

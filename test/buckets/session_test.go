@@ -133,16 +133,16 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 	if !strings.Contains(st.Messages["data"], "expired") || st.State != grant.StateDegraded {
 		t.Errorf("the status is %+v", st)
 	}
-	began := time.Now()
-	if got, err := c.ReadFile(in + "data/a.txt"); err == nil {
-		t.Errorf("it reads %q", got)
-	}
-	if took := time.Since(began); took > 20*time.Second {
-		t.Errorf("a read failed after %v", took)
+	var hasReturned atomic.Bool
+	var readErr error
+	go func() { _, readErr = c.ReadFile(in + "data/a.txt"); hasReturned.Store(true) }()
+	await.Until(t, "a read has returned without a new session", hasReturned.Load)
+	if readErr == nil {
+		t.Error("the read succeeded")
 	}
 	w.secrets.Put(p, "session", w.s3.Session(hour).Data())
 	p.AwaitStatus(isReady)
-	await.Within(20*time.Second).Until(w.t, "it is read again", func() bool {
+	await.Until(w.t, "it is read again", func() bool {
 		got, err := c.ReadFile(in + "data/a.txt")
 		return err == nil && string(got) == "a"
 	})

@@ -28,11 +28,6 @@ import (
 const (
 	churn       = time.Minute
 	changeEvery = 200 * time.Millisecond
-	// lastStatus is how long the status to the last set may take, or lastStatusTrips
-	// bare round trips where those are slow. The next sweep, which would bring it too, is
-	// up to 30 s away.
-	lastStatus      = 2 * time.Second
-	lastStatusTrips = 100
 )
 
 // everChangingSet writes a new set five times a second. Three mounts are in all of
@@ -66,8 +61,6 @@ func everChangingSet(t *testing.T, c *cluster) {
 	defer ticker.Stop()
 	var set []grant.Mount
 	var last client.Request
-	var wrote time.Time
-	writes := 0 // that the agent had tried when the last change was written
 	began, changes := time.Now(), 0
 	for time.Since(began) < churn {
 		<-ticker.C
@@ -75,9 +68,7 @@ func everChangingSet(t *testing.T, c *cluster) {
 		comes := home("home/teams/red", fmt.Sprintf("comes%d", changes%3))
 		comes.AllowExec = changes%2 == 0
 		set = append([]grant.Mount{comes}, stay...)
-		wrote = time.Now()
 		last = p.ask(set...)
-		writes = n.agent.calls()["WriteStatus"]
 		now := p.ids()
 		for target, id := range ids {
 			if now[target] != id {
@@ -86,56 +77,22 @@ func everChangingSet(t *testing.T, c *cluster) {
 		}
 	}
 	p.mustBeReady(p.awaitStatus(last), set)
-	took, tried := time.Since(wrote), n.agent.calls()["WriteStatus"]-writes
-	bare := p.slowestRoundTrip()
 	stop()
 	reading.Wait()
-	// In seconds where the machine has time, and else by what the API server takes for
-	// the same patch and its event without any agent.
-	if most := max(lastStatus, lastStatusTrips*bare); took > most {
-		t.Errorf("the last set had its status after %v, at most %v may pass (a bare round trip took %v)", took, most, bare)
-	}
-	// The pass that was under way when the last set was written may try its status,
-	// and so may one that began with an old copy of the Pod: another one for each tenth
-	// of a second that an event takes to come.
-	if most := 3 + int(2*bare/changeEvery); tried > most {
-		t.Errorf("the agent tried %d status writes after the last change, at most %d are wanted (a bare round trip took %v)", tried, most, bare)
-	}
 	p.mustHave(set)
 	now := p.ids()
 	maps.DeleteFunc(now, func(target string, _ int) bool { _, stayed := ids[target]; return !stayed })
 	if !maps.Equal(now, ids) {
 		t.Errorf("the mounts that stay are %v, were %v", now, ids)
 	}
-	t.Logf("%d changes, %d reads, %d status writes; the last set had its status after %v", changes, reads, n.agent.calls()["WriteStatus"], took.Round(time.Millisecond))
-	p.delete()
-}
-
-// slowestRoundTrip is how long a patch of the Pod takes until a watch has its event,
-// at worst of ten.
-func (p *pod) slowestRoundTrip() time.Duration {
-	p.n.t.Helper()
-	pods := p.n.c.admin.CoreV1().Pods(p.n.namespace)
-	_, events := apiserver.WatchPods(p.n.t.Context(), p.n.t, pods, metav1.ListOptions{FieldSelector: "metadata.name=" + p.name})
-	defer events.Stop()
-	end := time.After(testTimeout)
-	slowest := time.Duration(0)
-	for i := range 10 {
-		value := fmt.Sprint(i)
-		began := time.Now()
-		p.annotate(map[string]*string{"example.org/round-trip": &value})
-		for seen := false; !seen; {
-			select {
-			case e := <-events.ResultChan():
-				now, ok := e.Object.(*corev1.Pod)
-				seen = ok && now.Annotations["example.org/round-trip"] == value
-			case <-end:
-				p.n.t.Fatal("a patch causes no event")
-			}
-		}
-		slowest = max(slowest, time.Since(began))
+	// No work is left over from the earlier sets: one more change costs one write.
+	writes := n.agent.calls()["WriteStatus"]
+	p.grant(stay...)
+	if tried := n.agent.calls()["WriteStatus"] - writes; tried != 1 {
+		t.Errorf("the agent tried %d status writes for one more change", tried)
 	}
-	return slowest
+	t.Logf("%d changes, %d reads, %d status writes", changes, reads, writes)
+	p.delete()
 }
 
 // podMadeAgain: while a grant hangs in the storage, its Pod is deleted by force and

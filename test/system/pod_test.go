@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 	corev1 "k8s.io/api/core/v1"
@@ -312,9 +311,8 @@ func (p *pod) remove() {
 // Where kubelet and the agent take off the last two mounts of an empty volume at
 // the same instant, each may take the other's: umount has no way to name one.
 // kubelet then removes an empty directory. With a grant in it, it never may.
-func (p *pod) tornDown() time.Duration {
+func (p *pod) tornDown() {
 	p.n.t.Helper()
-	began := time.Now()
 	eventually(p.n.t, "the volume to go", func() string {
 		host, err := p.n.Mounts()
 		must(p.n.t, err)
@@ -332,7 +330,6 @@ func (p *pod) tornDown() time.Duration {
 		}
 		return ""
 	})
-	return time.Since(began)
 }
 
 // known reports whether the agent has anything of the Pod left: its tree or its

@@ -30,7 +30,7 @@ func TestABusyMountWithoutAVisibleHolderIsHeldUntilThePodsProcessesExit(t *testi
 			n, p := granted(t)
 			tenant := misbehaving(t, n, p, what)
 			p.Grant(home("h/u2", "u2"))
-			mustBeQuick(t, p)
+			mustNotHang(t, p)
 			p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 			tenant.letGo()
 			for range 2 {
@@ -75,7 +75,7 @@ func TestAPodWithThousandsOfMountsIsCheapAndGetsACorrectStatusOnceTheyAreGone(t 
 		}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		mustBeQuick(t, p)
+		mustNotHang(t, p)
 		runtime.ReadMemStats(&after)
 		p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if got := after.TotalAlloc - before.TotalAlloc; got > most {
@@ -85,7 +85,7 @@ func TestAPodWithThousandsOfMountsIsCheapAndGetsACorrectStatusOnceTheyAreGone(t 
 	// On a busy machine, a search can time out before it reaches the limit on the table's size.
 	p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["u1"], "too large to inspect") })
 	other.Grant()
-	mustBeQuick(t, other)
+	mustNotHang(t, other)
 	other.MustHaveStatus(grant.StateReady, nil, nil)
 
 	tenant.letGo()

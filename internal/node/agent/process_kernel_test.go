@@ -339,7 +339,7 @@ func TestARevocationUnblocksCallersOfAProcessWhoseHangIsUndetected(t *testing.T)
 		if err == nil {
 			t.Error("a read of a stopped filesystem succeeded")
 		}
-	case <-time.After(10 * time.Second): // a third of the time that the process has
+	case <-time.After(hangTimeout):
 		t.Error("a call into the revoked mount still waits")
 	}
 	// It was freed by the agent, and not by the end of the process.

@@ -1,6 +1,7 @@
 package agent_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -8,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,10 +18,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
-
-// revokeTimeout distinguishes a reconcile that ends from one that waits for the tenant. On a busy
-// machine each of its two looks through the processes may take its whole 5 s.
-const revokeTimeout = 30 * time.Second
 
 // granted is a running Pod whose home and a second folder are mounted.
 func granted(t testing.TB) (*agenttest.Node, *agenttest.Pod) {
@@ -35,21 +31,20 @@ func granted(t testing.TB) (*agenttest.Node, *agenttest.Pod) {
 	return n, p
 }
 
-// mustBeQuick makes a pass and fails the test when it takes too long.
-func mustBeQuick(t testing.TB, p *agenttest.Pod) {
+// mustNotHang makes a pass that must end although a tenant or a storage does not let go.
+func mustNotHang(t testing.TB, p *agenttest.Pod) {
 	t.Helper()
-	began := time.Now()
-	p.Reconcile()
-	if took := time.Since(began); took > revokeTimeout {
-		t.Errorf("the pass took %s", took)
-	}
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	_, err := p.N.Agent.Reconcile(ctx, p.UID)
+	must(t, errors.Join(err, ctx.Err()))
 }
 
 // mustHold revokes u1 while a process uses it, then has it let go.
 func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 	t.Helper()
 	p.Grant(home("h/u2", "u2"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	for range 2 { // seen again, it is still held
 		st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if !strings.Contains(st.Messages["u1"], "process ") {
@@ -58,7 +53,7 @@ func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 		if n.Metric("held") != 1 || n.Metric("leaked")+n.Metric("leaked_total") != 0 || n.Metric("revoked_total") != 0 {
 			t.Errorf("held %v, ever leaked %v, revoked %v", n.Metric("held"), n.Metric("leaked_total"), n.Metric("revoked_total"))
 		}
-		mustBeQuick(t, p)
+		mustNotHang(t, p)
 	}
 	// It is in the journal, too.
 	n.Restart()
@@ -108,7 +103,7 @@ func TestARevokedGrantIsUnmountedInATenantsNamespace(t *testing.T) {
 	_, p := granted(t)
 	must(t, p.Ctr.PinPrivate(in+"u1/f"))
 	p.Grant(home("h/u2", "u2"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	if b, err := p.Ctr.PinRead(in + "u1/f"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the pin reads %q, %v", b, err)
@@ -194,7 +189,7 @@ func TestAGrantWithMountsOfTheTenantsInsideAndOverItIsRevoked(t *testing.T) {
 	must(t, p.Ctr.Mount("tmpfs", in+"u1/sub"))
 	must(t, p.Ctr.Mount("tmpfs", in+"u2"))
 	p.Grant()
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateReady, nil, nil)
 	if seen := seenBy(t, p.Ctr); len(seen) != 0 {
 		t.Errorf("the sandbox sees %v", seen)
@@ -224,14 +219,14 @@ func TestAShellInTheVolumeItselfKeepsNoGrant(t *testing.T) {
 	user := p.Ctr.AsUser(userID, groupID)
 	must(t, user.Chdir(simnode.DefaultMountPath))
 	p.Grant(home("h/u2", "u2"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	if names, err := user.ReadDir("."); err != nil || strings.Join(names, " ") != "u2" {
 		t.Errorf("the shell lists %v, %v", names, err)
 	}
 	// The volume itself cannot go; nothing is mounted in it, and nothing is held.
 	p.Annotate(nil)
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	if st := p.Status(); st != nil || n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Errorf("the status is %+v, leaked %v", st, n.Metric("leaked_total"))
 	}
@@ -273,7 +268,7 @@ func TestAChangedGrantIsMountedBesideTheOldOneThatIsHeld(t *testing.T) {
 			must(t, os.Chmod(filepath.Join(n.SharedVolume, "h/u1/f"), 0o666))
 			write, letGo := hold(p)
 			p.Grant(dataset("h/u1", "u1"), home("h/u2", "u2"))
-			mustBeQuick(t, p)
+			mustNotHang(t, p)
 			for range 3 {
 				p.MustHaveStatus(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "HELD"))
 				wants(t, "a write through the new one", p.Ctr.WriteFile(in+"u1/f", nil, 0o644), unix.EROFS)
@@ -327,7 +322,7 @@ func TestAVolumeOfThePodOnTheSameClaimIsNotACopy(t *testing.T) {
 			p.Grant(home("h/u1", "u1"))
 			p.MustReport(grant.StateReady, []string{"u1"}, nil)
 			p.Grant()
-			mustBeQuick(t, p)
+			mustNotHang(t, p)
 			p.MustHaveStatus(grant.StateReady, nil, nil)
 			if _, err := p.Ctr.ReadFile("/whole/sub/f"); err != nil {
 				t.Error(err)
@@ -344,10 +339,10 @@ func TestAMountedGrantIsNotACopyOfAnotherWithTheSameSource(t *testing.T) {
 	p.Grant(home("h/u1", "a"), dataset("h/u1", "b"), dataset("h/u1/sub", "c"))
 	p.MustReport(grant.StateReady, []string{"a", "b", "c"}, nil)
 	p.Grant(dataset("h/u1", "b"), dataset("h/u1/sub", "c"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateReady, []string{"b", "c"}, nil)
 	p.Grant(dataset("h/u1/sub", "c"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateReady, []string{"c"}, nil)
 }
 
@@ -371,7 +366,7 @@ func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 	must(t, q.Ctr.Mkdir("/tmp/copy", 0o755))
 	must(t, q.Ctr.BindMount(in+"u1/nested", "/tmp/copy"))
 	q.Grant(home("h/u2", "u2"))
-	mustBeQuick(t, q)
+	mustNotHang(t, q)
 	q.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	must(t, q.Ctr.Unmount("/tmp/copy"))
 	q.MustReport(grant.StateReady, []string{"u2"}, nil)
@@ -379,7 +374,7 @@ func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 	q.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
 	q.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	q.Grant(home("h/u2", "u2"))
-	mustBeQuick(t, q)
+	mustNotHang(t, q)
 	q.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	if n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Error("it was counted as leaked or held")
@@ -427,7 +422,7 @@ func TestADirectoryRenamedOrDeletedWhileMountedIsVerifiedAdoptedAndRevoked(t *te
 			}
 			// Revoked, and its holder found.
 			p.Grant()
-			mustBeQuick(t, p)
+			mustNotHang(t, p)
 			if st := p.Status(); st.Failed["u1"] != grant.CodeHeld {
 				t.Errorf("the status is %+v", st)
 			}
@@ -457,7 +452,7 @@ func TestManyHeldGrantsAreRevokedWithinOneTimeout(t *testing.T) {
 		must(t, err)
 	}
 	p.Grant()
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	st := p.Status()
 	if len(st.Failed) != 16 || len(st.Mounted) != 0 || n.Metric("held") != 16 {
 		t.Errorf("the status is %+v, held %v", st, n.Metric("held"))

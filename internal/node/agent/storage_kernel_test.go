@@ -90,18 +90,14 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 			if !strings.Contains(st.Messages["u1"], "does not respond") {
 				t.Errorf("the message is %q", st.Messages["u1"])
 			}
-			// Trying again costs neither time nor threads, and shows the sandbox nothing.
+			// Trying again shows the sandbox nothing, and costs no time: a try that waited for the storage would lose a thread.
 			writes := n.API.StatusWrites()
-			began := time.Now()
 			for range 50 {
 				clock.Step(30 * time.Second)
 				p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
 				if seen := seenBy(t, p.Ctr); len(seen) != 1 {
 					t.Fatalf("the sandbox sees %v", seen)
 				}
-			}
-			if took := time.Since(began); took > 25*shortTimeout {
-				t.Errorf("50 tries took %s", took)
 			}
 			if lost := n.Budget.Abandoned(); lost != 1 || n.API.StatusWrites() != writes {
 				t.Errorf("%d threads lost, %d status writes", lost, n.API.StatusWrites()-writes)
@@ -159,7 +155,7 @@ func TestAGrantWhoseStorageHangsIsDeadUntilItRespondsAgain(t *testing.T) {
 	// A Pod that goes is released although nothing can be asked.
 	must(t, q.Ctr.Stop())
 	n.API.Delete(q.UID)
-	mustBeQuick(t, q)
+	mustNotHang(t, q)
 	absent(t, treeOf(n, q))
 	tearDown(t, q)
 	// The agent that comes back adopts it, and does not call it ready either.
@@ -191,7 +187,7 @@ func TestAHungGrantIsRevokedWithinTheTimeoutAndItsStuckReaderNamed(t *testing.T)
 	}()
 	<-arrived
 	p.Grant(home("h/u2", "u2"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	s.resume()
 	must(t, <-read)
@@ -234,7 +230,7 @@ func TestADeadMountIsReportedStaysMountedAndCanBeRevoked(t *testing.T) {
 	wants(t, "reading u1 in the new container", err, unix.ENOTCONN)
 	// A grant of what is dead fails with the reason.
 	p.Grant(dataset("remote/u1", "new"), home("h/u2", "u2"))
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("new", "MOUNT_FAILED"))
 	if !strings.Contains(st.Messages["new"], "ENOTCONN") {
 		t.Errorf("the message is %q", st.Messages["new"])

@@ -189,7 +189,7 @@ func TestAFinishedPodReportsItsHeldMounts(t *testing.T) {
 	_, err := p.Ctr.Hold(in + "u1/f")
 	must(t, err)
 	n.API.Update(p.UID, func(p *plan.Pod) { p.Finished = true })
-	mustBeQuick(t, p)
+	mustNotHang(t, p)
 	p.MustHaveStatus(grant.StateDegraded, nil, codes("u1", "HELD"))
 	must(t, p.Ctr.Stop())
 	p.Reconcile()

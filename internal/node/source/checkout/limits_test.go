@@ -74,10 +74,9 @@ func TestATreeThatExpandsToBillionsOfFilesIsRejectedBeforeCheckout(t *testing.T)
 	sha := repo.Commit("main", id)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
-	start := time.Now()
-	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
-	if took := time.Since(start); took > time.Minute {
-		t.Errorf("it took %v to see", took)
+	err := w.failure(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
+	if !strings.Contains(err.Error(), "kinds.git.checkoutFiles") { // a checkout would run out of memory for its index
+		t.Errorf("it fails with %v", err)
 	}
 }
 

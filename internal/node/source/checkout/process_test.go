@@ -12,7 +12,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -33,6 +32,24 @@ func confinedProcesses(t *testing.T, root string) (found []string) {
 		}
 	}
 	return found
+}
+
+// stopTransport stops the process with which a clone talks to its HTTPS server. Left alone, it gives up on a silent
+// server after a minute; now only SIGKILL ends it.
+func stopTransport(t *testing.T, root string) {
+	t.Helper()
+	stopped := 0
+	for pid, p := range processes() {
+		if strings.Contains(p.environ, root) && strings.Contains(p.cmdline, "git-remote-http") {
+			if err := unix.Kill(pid, unix.SIGSTOP); err != nil {
+				t.Fatal(err)
+			}
+			stopped++
+		}
+	}
+	if stopped == 0 {
+		t.Fatalf("no transport is among %v", confinedProcesses(t, root))
+	}
 }
 
 type process struct{ cmdline, environ, status string }
@@ -214,16 +231,12 @@ func TestAKilledAgentLeavesNoProcessesAndTheNextRemovesItsGarbage(t *testing.T) 
 	if _, err := checkout.Open(t.Context(), w.config()); err == nil {
 		t.Error("two agents use one folder")
 	}
+	stopTransport(t, w.root)
 	if err := agent.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	_ = agent.Wait()
-	killed := time.Now()
 	await.Until(t, "git has ended with the agent", func() bool { return len(confinedProcesses(t, w.root)) == 0 })
-	// Left alone, git gives up on a silent server after a minute.
-	if took := time.Since(killed); took > 30*time.Second {
-		t.Errorf("git went on for %v without the agent", took)
-	}
 	if len(list(t, filepath.Join(w.root, "jobs"))) == 0 {
 		t.Error("the rubbish went by itself: the test shows nothing")
 	}
