@@ -86,8 +86,8 @@ func run(args []string) error {
 	return serve(ctx, o, store, fuselog.New(os.Stderr))
 }
 
-// probeWait is how long the probe may delay the mount. The agent gives a daemon 15 s to start.
-const probeWait = 3 * time.Second
+// probeWait is how long the probe may delay the mount. The agent gives a daemon 15 s to start. Tests change it.
+var probeWait = 3 * time.Second
 
 // probeConditions finds out whether the server enforces conditional writes, and warns if it does not. A slow probe
 // finishes in the background. Until then, writes compare versions first.

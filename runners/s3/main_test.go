@@ -43,6 +43,9 @@ const (
 	shortTimeoutVariable = "NODE_MOUNTS_S3_TEST_SHORT_TIMEOUT"
 	// Unless this is set, it retries throttled requests for two seconds instead of a minute.
 	fullBackoffVariable = "NODE_MOUNTS_S3_TEST_FULL_BACKOFF"
+	// Unless this is set, it serves only when its probe has finished. Otherwise a slow machine would decide whether a
+	// test's writes are conditional, and whether the test counts the probe's requests.
+	shortProbeWaitVariable = "NODE_MOUNTS_S3_TEST_SHORT_PROBE_WAIT"
 	// Where this is set, it hardly waits for space in the cache.
 	fullCacheVariable = "NODE_MOUNTS_S3_TEST_FULL_CACHE"
 	// Where this is set, streams have parts of smallPart bytes, and a window of two parts.
@@ -67,6 +70,9 @@ func TestMain(m *testing.M) {
 		}
 		if os.Getenv(fullBackoffVariable) == "" {
 			throttleTimeout = 2 * time.Second
+		}
+		if os.Getenv(shortProbeWaitVariable) == "" {
+			probeWait = time.Hour
 		}
 		if os.Getenv(smallPartsVariable) != "" {
 			streamPartSize, streamWindow, minKeptSize = smallPart, 2*smallPart, smallPart

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -168,6 +170,7 @@ func TestAServerThatIgnoresConditionsIsReportedAndCompared(t *testing.T) {
 	}
 	f.fault.Store(&ignore)
 	a, b := start(t, s, e), start(t, s, e)
+	a.wantWarning(t, "does not enforce")
 	if want := "conditions on: PutObject, CompleteMultipartUpload, CopyObject, DeleteObject, directory markers, deleted objects\n"; !strings.HasSuffix(a.stderr.String(), want) || len(f.keys(""))+f.openUploads() > 0 {
 		t.Errorf("it leaves %d objects, and reports %q", len(f.keys("")), a.stderr)
 	}
@@ -175,6 +178,25 @@ func TestAServerThatIgnoresConditionsIsReportedAndCompared(t *testing.T) {
 	if first, second := os.Mkdir(a.path("lock"), 0o755), os.Mkdir(b.path("lock"), 0o755); first != nil || !errors.Is(second, syscall.EEXIST) {
 		t.Errorf("mkdir: %v and %v", first, second)
 	}
+}
+
+func TestASlowProbeFinishesAfterTheMountHasStarted(t *testing.T) {
+	probeMayRun, finishProbe := context.WithCancel(t.Context())
+	s := fakeStore(t, func(f *fakeS3, r *http.Request) {
+		if isProbeKey(path.Base(r.URL.Path)) {
+			<-probeMayRun.Done()
+		}
+		ignoreConditions(f, r)
+	})
+	defer finishProbe()
+	m := prepare(t, s.server, startEndpoint(t, s.Credentials))
+	m.command.Env = append(m.command.Env, shortProbeWaitVariable+"=1")
+	m.begin()
+	m.write("file", "content")
+	m.wantWarning(t, "it is unknown whether it enforces conditional writes")
+	finishProbe()
+	m.wantWarning(t, "does not enforce")
+	m.wantContent("file", "content")
 }
 
 func TestAMarkerWithContentIsNotReplacedByAnEmptyOne(t *testing.T) {

@@ -138,11 +138,9 @@ func TestStoresDoNotLetAStaleIntentMergeTwoDirectories(t *testing.T) {
 				await.Expiry(time.Second) // the resolution of S3's times
 			}
 			must(t, m.shell(c.then))
-			// A slow probe is still creating and removing its objects.
-			listKeys := func() []string { return slices.DeleteFunc(p.listKeys(), isProbeKey) }
-			before := listKeys()
+			before := p.listKeys()
 			wantNotEmpty(t, syscall.Rename(m.path("old"), m.path("new")))
-			if after := listKeys(); !slices.Equal(after, before) {
+			if after := p.listKeys(); !slices.Equal(after, before) {
 				t.Errorf("the bucket had %q, and now has %q", before, after)
 			}
 		})
