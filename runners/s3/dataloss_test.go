@@ -209,10 +209,10 @@ func TestAFileThatReplacesOneBeingUploadedStays(t *testing.T) {
 	must(t, err)
 	_, err = f.WriteString("draft")
 	must(t, err)
-	s.control("POST", "/fault?kind=hang&operation=put&times=1", nil)
+	awaitUpload := s.hangUploads("&times=1")
 	closed, renamed := make(chan error, 1), make(chan error, 1)
 	go func() { closed <- f.Close() }()
-	s.waitFor("put", 3)
+	awaitUpload()
 	go func() { renamed <- os.Rename(m.path("final"), m.path("report")) }()
 	select {
 	case err := <-renamed:

@@ -39,10 +39,10 @@ func TestAClosedFileIsUploadedBeforeTheRunnerCanDie(t *testing.T) {
 
 func TestSIGTERMFinishesUploadsInProgress(t *testing.T) {
 	s, m := mountBucket(t)
-	s.control("POST", "/fault?kind=hang&operation=put", nil)
+	awaitUpload := s.hangUploads("")
 	closed := make(chan error, 1)
 	go func() { closed <- os.WriteFile(m.path("file"), []byte("content"), 0o644) }()
-	s.waitFor("put", 1)
+	awaitUpload()
 	unclosed, err := os.Create(m.path("unclosed"))
 	must(t, err)
 	_, err = unclosed.WriteString("written, not closed")
@@ -83,6 +83,15 @@ func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
 	if s.has("unclosed") {
 		t.Error("what could not be stored is there")
 	}
+}
+
+// hangUploads makes further uploads hang, and returns a function that waits until the first one does. options are
+// appended to the fault's query.
+func (s *server) hangUploads(options string) (awaitUpload func()) {
+	s.t.Helper()
+	before := s.countOf("put") // the probe has sent some
+	s.fault("hang&operation=put" + options)
+	return func() { s.waitFor("put", before+1) }
 }
 
 // waitFor waits until the server has counted that many requests for an operation.

@@ -243,11 +243,11 @@ func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 	await.Expiry(afterTTL)
 	_, err := os.Stat(m.path("file"))
 	must(t, err)
-	s.control("POST", "/fault?kind=hang&operation=put&times=1", nil)
+	awaitUpload := s.hangUploads("&times=1")
 	writeAt(t, a, "older", 0)
 	older, newer := make(chan error, 1), make(chan error, 1)
 	go func() { older <- a.Sync() }()
-	s.waitFor("put", 1)
+	awaitUpload()
 	go func() { newer <- os.WriteFile(m.path("file"), []byte("newer"), 0o644) }()
 	select {
 	case err := <-newer:
