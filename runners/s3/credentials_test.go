@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/race"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -171,7 +171,7 @@ func TestPermanentKeysAreReplaced(t *testing.T) {
 }
 
 // testTimeout is how long a test waits for what takes milliseconds.
-const testTimeout = time.Minute
+const testTimeout = time.Minute * race.TimeFactor
 
 func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T) {
 	s := startServer(t)
@@ -300,12 +300,17 @@ func TestCloseFailsIfTheUploadFails(t *testing.T) {
 	if got := string(s.object("file")); got != "new content, stored" {
 		t.Errorf("the object is %q", got)
 	}
-	// A single refusal is retried transparently.
+}
+
+func TestOneRefusedUploadIsRetried(t *testing.T) {
+	s := startServer(t)
+	m := prepare(t, s, startEndpoint(t, s.Credentials))
+	m.command.Env = append(m.command.Env, fullBackoffVariable+"=1")
+	m.begin()
+	m.write("file", "old")
 	s.control("POST", "/fault?kind=unavailable&operation=put&times=1", nil)
-	m.write("file", "third")
-	if got := s.object("file"); !bytes.Equal(got, []byte("third")) {
-		t.Errorf("the object is %q", got)
-	}
+	m.write("file", "new")
+	s.wantObject("file", "new")
 }
 
 // Many programs need credentials after the session has expired, and the endpoint does not respond.

@@ -19,12 +19,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/race"
 )
 
 // These are black-box tests: they use only a mount, a server and a shell.
 
 // callTime is more than any call here may take.
-const callTime = 90 * time.Second
+const callTime = 2 * time.Minute * race.TimeFactor
 
 func (s *server) wantObject(key, want string) {
 	s.t.Helper()
@@ -383,7 +384,10 @@ func TestARemovalThatFailedRemovesNoNewerFile(t *testing.T) {
 			s := startServer(t)
 			s.put("x", []byte("old\n"))
 			p, url := startInterceptor(t, s)
-			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
+			m := prepare(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
+			m.command.Env = append(m.command.Env, shortTimeoutVariable+"=1")
+			m.begin()
+			m.names("")
 			late := p.hold(t, "DELETE", "POST")
 			if err := within(t, callTime, "unlink", func() error { return os.Remove(m.path("x")) }); err == nil {
 				t.Fatal("unlink returned 0 without a response")

@@ -48,7 +48,7 @@ func (d smallDisk) mount(t *testing.T, s *server, args ...string) *mount {
 	m := prepare(t, s, startEndpoint(t, s.Credentials), append(args, "--cache-dir", dir, "--eviction-threshold", "15")...)
 	m.command.Env = append(m.command.Env, smallPartsVariable+"=1")
 	m.begin()
-	must(t, m.statfs())
+	await.NoError(t, "the mount serves", m.statfs)
 	return m
 }
 

@@ -383,7 +383,7 @@ func TestAFileThatCannotBeUploadedCanBeRemoved(t *testing.T) {
 		t.Error("the upload succeeded")
 	}
 	s.waitFor("put", s.countOf("put")+1) // a retry hangs too
-	must(t, within(t, idleTimeout+testTimeout/2, "unlink", func() error { return os.Remove(m.path("file")) }))
+	must(t, within(t, callTime, "unlink", func() error { return os.Remove(m.path("file")) }))
 }
 
 // A listing completes between the copy and the delete of a rename.

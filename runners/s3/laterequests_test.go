@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -69,8 +70,13 @@ func writeAfterALateRequest(t *testing.T, s *realStore) {
 	runCases(t, lateRequestCases(), func(t *testing.T, c lateRequestCase) {
 		p := s.newPrefix(t)
 		must(t, errors.Join(p.upload("dir/file", []byte("old")), p.upload("other", []byte("other"))))
+		var sent atomic.Pointer[time.Time]
 		url, execute := executesLate(t, p.server, func(r *http.Request) bool {
-			return r.Method == c.method && strings.HasSuffix(r.URL.Path, "/"+c.key)
+			matches := r.Method == c.method && strings.HasSuffix(r.URL.Path, "/"+c.key)
+			if matches {
+				sent.CompareAndSwap(nil, new(time.Now()))
+			}
+			return matches
 		})
 		m := prepare(t, p.server, startEndpoint(t, p.Credentials), "--prefix", p.prefix, "--endpoint-url", url)
 		m.command.Env = append(m.command.Env, shortDoubtVariable+"=1")
@@ -83,7 +89,12 @@ func writeAfterALateRequest(t *testing.T, s *realStore) {
 			result <- err
 		case <-time.After(shortDoubtWindow / 4):
 		}
-		execute()
+		// Nothing protects a file from a request that is later than the window, so a slow machine drops it.
+		if at := sent.Load(); at != nil && time.Since(*at) > shortDoubtWindow/2 {
+			t.Log("the request is too late to be executed")
+		} else {
+			execute()
+		}
 		err := <-result
 		if err != nil && c.key == "lock/" && !slices.Contains(m.warnedOperations(), "DeleteObject") {
 			// Only a multipart upload gives a marker an ETag that the late condition misses, and a store may refuse it.

@@ -39,7 +39,9 @@ const (
 	// If this is set, the runner caches listings for only a second.
 	shortTTLVariable = "NODE_MOUNTS_S3_TEST_SHORT_TTL"
 	shortListingTTL  = time.Second
-	// If this is set, its idle timeout is one second instead of ten.
+	// If this is set, no listing expires during a test.
+	longTTLVariable = "NODE_MOUNTS_S3_TEST_LONG_TTL"
+	// If this is set, a stalled write times out as soon as a read does. Any less, and a slow machine would stall others.
 	shortTimeoutVariable = "NODE_MOUNTS_S3_TEST_SHORT_TIMEOUT"
 	// Unless this is set, it retries throttled requests for two seconds instead of a minute.
 	fullBackoffVariable = "NODE_MOUNTS_S3_TEST_FULL_BACKOFF"
@@ -65,8 +67,11 @@ func TestMain(m *testing.M) {
 		if os.Getenv(shortTTLVariable) != "" {
 			listingTTL = shortListingTTL
 		}
+		if os.Getenv(longTTLVariable) != "" {
+			listingTTL = time.Hour
+		}
 		if os.Getenv(shortTimeoutVariable) != "" {
-			idleTimeout = time.Second
+			writeTimeout = idleTimeout
 		}
 		if os.Getenv(fullBackoffVariable) == "" {
 			throttleTimeout = 2 * time.Second

@@ -12,9 +12,12 @@ import (
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
+// idleTimeout is the IdleTimeout of objectstore.Config.
+const idleTimeout = 10 * time.Second
+
 // Tests shorten these; see objectstore.Config.
 var (
-	idleTimeout     = 10 * time.Second
+	writeTimeout    = time.Minute
 	throttleTimeout = time.Minute
 	inDoubtWindow   = time.Minute
 )
@@ -33,7 +36,9 @@ type options struct {
 
 // parseFlags parses and validates the command line.
 func parseFlags(args []string) (options, error) {
-	o := options{store: objectstore.Config{IdleTimeout: idleTimeout, ThrottleTimeout: throttleTimeout, InDoubtWindow: inDoubtWindow}}
+	o := options{store: objectstore.Config{
+		IdleTimeout: idleTimeout, WriteTimeout: writeTimeout, ThrottleTimeout: throttleTimeout, InDoubtWindow: inDoubtWindow,
+	}}
 	flags := flag.NewFlagSet("node-mounts-s3", flag.ContinueOnError)
 	flags.IntVar(&o.fuseFD, "fuse-fd", 0, "the file `descriptor` of /dev/fuse for a mount that has no server yet")
 	flags.StringVar(&o.store.Bucket, "bucket", "", "the bucket's `name`")

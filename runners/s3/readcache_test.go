@@ -30,8 +30,10 @@ func mountCounted(t *testing.T, objects map[string][]byte, args ...string) (*fak
 	for key, content := range objects {
 		f.put(key, content, "")
 	}
-	m, counts := launch(t, s, startEndpoint(t, s.Credentials), args...), &traffic{}
-	must(t, m.statfs())
+	m, counts := prepare(t, s, startEndpoint(t, s.Credentials), args...), &traffic{}
+	m.command.Env = append(m.command.Env, longTTLVariable+"=1")
+	m.begin()
+	await.NoError(t, "the mount serves", m.statfs)
 	var count http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
 		var first, last int64
 		switch _, err := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &first, &last); {

@@ -48,6 +48,9 @@ type Config struct {
 
 	// IdleTimeout is how long a request may go without sending or receiving a byte.
 	IdleTimeout time.Duration
+	// WriteTimeout replaces IdleTimeout for a write, as long as the server responds to probes. Assembling a large object
+	// can take that long. It is rounded up to a multiple of IdleTimeout.
+	WriteTimeout time.Duration
 	// ThrottleTimeout is how long a throttled request is retried.
 	ThrottleTimeout time.Duration
 	// InDoubtWindow is how long after its connection closed a request may still be executed.

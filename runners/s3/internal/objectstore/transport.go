@@ -17,20 +17,16 @@ import (
 	"time"
 )
 
-const (
-	// maxWriteTimeouts is how many idleTimeout periods a write may wait, as long as the server responds
-	// to probes. Assembling a large object can take that long.
-	maxWriteTimeouts = 6
-	// maxAttempts limits how often a stalled or in-doubt write is sent. The SDK has the same limit for reads.
-	maxAttempts = 3
-)
+// maxAttempts limits how often a stalled or in-doubt write is sent. The SDK has the same limit for reads.
+const maxAttempts = 3
 
 // transport is the SDK's HTTP client. It adds idle timeouts, fails fast while the server is
 // unresponsive, and detects responses that do not come from S3.
 type transport struct {
-	base        *http.Transport
-	idleTimeout time.Duration
-	list        func(context.Context) error // lists one key, for probe
+	base         *http.Transport
+	idleTimeout  time.Duration
+	writeTimeout time.Duration
+	list         func(context.Context) error // lists one key, for probe
 	// unresponsive is set when a request and its probe time out, and cleared when a probe gets a response.
 	// Meanwhile requests fail after ReprobeTimeout. The kernel serializes some operations, so full
 	// timeouts would add up.
@@ -58,7 +54,7 @@ func newTransport(c Config) (*transport, error) {
 		}
 		base.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
-	return &transport{base: base, idleTimeout: c.IdleTimeout}, nil
+	return &transport{base: base, idleTimeout: c.IdleTimeout, writeTimeout: c.WriteTimeout}, nil
 }
 
 // loadRoots returns the system's certificates and those in a file.
@@ -196,7 +192,7 @@ type healthProbeKey struct{}
 // called at least every idleTimeout. The caller must call done when the request has finished.
 func (t *transport) withIdleTimeout(request *http.Request) (ctx context.Context, progress, done func()) {
 	ctx, cancel := context.WithCancelCause(request.Context())
-	mayWaitLonger := isWrite(request) // see maxWriteTimeouts
+	mayWaitLonger := isWrite(request) // see Config.WriteTimeout
 	var timeouts atomic.Int32         // since the last progress
 	var timer *time.Timer
 	timer = time.AfterFunc(t.idleTimeout, func() {
@@ -208,7 +204,7 @@ func (t *transport) withIdleTimeout(request *http.Request) (ctx context.Context,
 			cancel(err)
 			return
 		}
-		if count := timeouts.Add(1); count >= maxWriteTimeouts {
+		if idle := time.Duration(timeouts.Add(1)) * t.idleTimeout; idle >= t.writeTimeout {
 			cancel(err)
 			return
 		}
