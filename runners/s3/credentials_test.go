@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
@@ -20,15 +22,10 @@ import (
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
-// sessions returns the lifetime of a session, and how often it is renewed while a file is read. Renewal
-// at half of the lifetime leaves the runner seconds to fetch it; with less, a busy machine uses an expired one.
-func sessions() (ttl time.Duration, count int) {
-	return soak.Size(4*time.Second, 12*time.Second), soak.Size(5, 20)
-}
-
+// Each short session has a successor that lasts, so no read depends on how soon a slow machine renews it.
+//
 //soak:also filesystems
 func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
-	ttl, count := sessions()
 	s := startServer(t)
 	content := pattern(256 << 20) // more than the block cache keeps
 	s.put("file", content)
@@ -41,53 +38,62 @@ func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 
-	stop := make(chan struct{})
 	var reads atomic.Int64
-	var failed atomic.Pointer[error]
-	var readers sync.WaitGroup
-	for reader := range 4 {
-		readers.Go(func() {
-			for i := reader; ; i++ {
-				select {
-				case <-stop:
-					return
-				default:
+	outliveSession := func() {
+		ctx, stop := context.WithCancel(t.Context())
+		readers, ctx := errgroup.WithContext(ctx)
+		defer func() {
+			stop()
+			must(t, readers.Wait())
+		}()
+		for range 4 {
+			readers.Go(func() (err error) {
+				for err == nil && ctx.Err() == nil {
+					off := reads.Add(1) * 7_340_033 % int64(len(content)-1<<20)
+					// Otherwise the page cache would serve the read.
+					_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+					err = readAt(f, content[off:off+1<<20], off)
 				}
-				off := i * 7_340_033 % (len(content) - 1<<20)
-				// Otherwise the page cache would serve the read.
-				_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-				if err := readAt(f, content[off:off+1<<20], int64(off)); err != nil {
-					failed.CompareAndSwap(nil, &err)
-				}
-				reads.Add(1)
-			}
-		})
+				return err
+			})
+		}
+		short := s.session(2 * objectstore.CredentialTTL)
+		isTaken := e.setOnce(short, s.session(time.Hour))
+		await.Until(t, "the runner has the short session", func() bool { return isTaken() || ctx.Err() != nil })
+		waitExpired(t, short)
+		before := s.countOf("get")
+		await.Until(t, "it downloads after the end of that", func() bool { return s.countOf("get") >= before+10 || ctx.Err() != nil })
 	}
-	for range count {
-		e.set(s.session(ttl))
-		await.Expiry(ttl / 2) // the Secret is renewed in time
-	}
-	close(stop)
-	readers.Wait()
-	if err := failed.Load(); err != nil {
-		t.Errorf("a read failed: %v", *err)
+	for range soak.Size(2, 50) {
+		outliveSession()
 	}
 	after, err := os.Stat(m.dir)
 	must(t, err)
 	if before.Sys().(*syscall.Stat_t).Dev != after.Sys().(*syscall.Stat_t).Dev {
 		t.Error("it was mounted again")
 	}
-	var counts map[string]int
-	s.control("GET", "/stats", &counts)
-	t.Logf("%d reads, the server counted %v", reads.Load(), counts)
-	if counts["get"] < 10*count {
-		t.Errorf("the server got only %d requests: nothing was proven", counts["get"])
-	}
-	if counts["refused"] != 0 {
-		t.Errorf("%d requests with an expired session", counts["refused"])
+}
+
+func TestASessionThatExpiresWhileItIsCachedIsNotSent(t *testing.T) {
+	s := startServer(t)
+	e := startEndpoint(t, s.session(time.Hour))
+	m := start(t, s, e)
+	await.Expiry(objectstore.CredentialTTL) // the next request fetches credentials
+	short := s.session(objectstore.CredentialTTL / 2)
+	isTaken := e.setOnce(short, s.session(time.Hour))
+	await.Until(t, "the runner has the short session", func() bool {
+		m.write("file", "before")
+		return isTaken()
+	})
+	waitExpired(t, short)
+	before := s.countOf("refused")
+	m.write("file", "after")
+	if refused := s.countOf("refused") - before; refused > 0 {
+		t.Errorf("%d requests with an expired session", refused)
 	}
 }
 
+//soak:also filesystems
 func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 	s := startServer(t)
 	content := pattern(32 << 20)
@@ -112,15 +118,15 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 	waitExpired(t, short)
 
 	off := int64(20 << 20)
-	err = within(t, 10*time.Second, "a read", func() error { return readAt(f, content[off:off+4096], off) })
+	err = within(t, promised(10*time.Second), "a read", func() error { return readAt(f, content[off:off+4096], off) })
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("read: got %v", err)
 	}
-	err = within(t, 10*time.Second, "a listing", func() error { _, err := os.ReadDir(m.path("other")); return err })
+	err = within(t, promised(10*time.Second), "a listing", func() error { _, err := os.ReadDir(m.path("other")); return err })
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("readdir: got %v", err)
 	}
-	err = within(t, 30*time.Second, "a write", func() error { return os.WriteFile(m.path("new"), []byte("x"), 0o644) })
+	err = within(t, promised(30*time.Second), "a write", func() error { return os.WriteFile(m.path("new"), []byte("x"), 0o644) })
 	if !errors.Is(err, syscall.EIO) {
 		t.Errorf("write: got %v", err)
 	}
@@ -128,7 +134,7 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 		t.Error("an expired session wrote")
 	}
 	e.set(s.session(time.Hour))
-	if err := within(t, objectstore.CredentialBackoff, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
+	if err := within(t, promised(objectstore.CredentialBackoff), "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 		t.Errorf("after the refresh: %v", err)
 	}
 	m.wantContent("other/file", "x")
@@ -173,11 +179,26 @@ func TestPermanentKeysAreReplaced(t *testing.T) {
 // testTimeout is how long a test waits for what takes milliseconds.
 const testTimeout = time.Minute * race.TimeFactor
 
+// promised returns the limit for a call that the daemon promises to end within a time. Only the soak, which has an idle
+// machine, checks the promise. On every change, the limit only ends a hang.
+func promised(limit time.Duration) time.Duration { return soak.Size(max(limit, callTime), limit) }
+
+// wantSharedWaits checks that calls ask a silent endpoint, but only once in each period.
+func (e *endpoint) wantSharedWaits(t *testing.T, period time.Duration, calls func()) {
+	t.Helper()
+	began := time.Now()
+	calls()
+	await.Until(t, "the endpoint is asked", func() bool { return e.ignoredRequests() > 0 })
+	if got, limit := e.ignoredRequests(), 1+int(time.Since(began)/period); got > limit {
+		t.Errorf("the endpoint got %d requests, want at most %d", got, limit)
+	}
+}
+
 func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T) {
 	s := startServer(t)
 	content := pattern(32 << 20)
 	s.put("file", content)
-	e := startEndpoint(t, s.session(time.Minute))
+	e := startEndpoint(t, s.session(time.Hour))
 	m := start(t, s, e)
 	f, err := os.Open(m.path("file"))
 	must(t, err)
@@ -185,16 +206,12 @@ func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T)
 	until := make(chan struct{})
 	e.silence(until)
 	defer close(until)
-	// One read waits for the endpoint, and not each.
-	err = within(t, 5*objectstore.CredentialTimeout, "ten reads", func() (err error) {
-		for off := int64(0); off < 30<<20 && err == nil; off += 3 << 20 {
-			err = readAt(f, content[off:off+4096], off)
+	e.wantSharedWaits(t, objectstore.CredentialBackoff, func() {
+		for off := int64(0); off < 30<<20; off += 10 << 20 {
+			await.Expiry(objectstore.CredentialTTL)
+			must(t, within(t, callTime, "a read", func() error { return readAt(f, content[off:off+4096], off) }))
 		}
-		return err
 	})
-	if err != nil {
-		t.Errorf("got %v", err)
-	}
 }
 
 // A new agent accepts requests as soon as it has adopted its first process, and knows no other token yet.
@@ -230,6 +247,7 @@ func TestARefusedSecretEndsTheSession(t *testing.T) {
 	m.wantContent("file", "x")
 }
 
+//soak:also filesystems
 func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 	for _, kind := range []string{"refuse", "hang", "stall", "unavailable"} {
 		t.Run(kind, func(t *testing.T) {
@@ -245,28 +263,33 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 			must(t, readAt(f, content[:4096], 0))
 			s.fault(kind)
 			off := int64(50 << 20)
-			err = within(t, 2*idleTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) })
+			err = within(t, promised(2*idleTimeout), "a read", func() error { return readAt(f, content[off:off+4096], off) })
 			if !errors.Is(err, syscall.EIO) {
 				t.Errorf("read: got %v", err)
 			}
-			err = within(t, 2*idleTimeout, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
+			err = within(t, promised(2*idleTimeout), "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
 			if !errors.Is(err, syscall.EIO) {
 				t.Errorf("readdir: got %v", err)
 			}
 			for i := range 8 { // of which none waits for the one before it
-				if err := within(t, idleTimeout+5*time.Second, fmt.Sprintf("listing %d", i), func() error { _, err := os.ReadDir(m.path("dir")); return err }); !errors.Is(err, syscall.EIO) {
+				if err := within(t, promised(idleTimeout+5*time.Second), fmt.Sprintf("listing %d", i), func() error { _, err := os.ReadDir(m.path("dir")); return err }); !errors.Is(err, syscall.EIO) {
 					t.Errorf("readdir %d: got %v", i, err)
 				}
 			}
+			heads := s.countOf("head")
 			// Without the server, open cannot check that the object is unchanged.
-			if err := within(t, callLimit, "open", func() error { _, err := os.Open(m.path("file")); return err }); !errors.Is(err, syscall.EIO) {
+			if err := within(t, promised(callLimit), "open", func() error { _, err := os.Open(m.path("file")); return err }); !errors.Is(err, syscall.EIO) {
 				t.Errorf("open: got %v", err)
 			}
+			if timesOut := kind == "hang" || kind == "stall"; timesOut && s.countOf("head") > heads {
+				t.Error("open has waited for its own request, although the server is known not to respond")
+			}
 			s.clearFaults()
-			if err := within(t, 2*idleTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
+			// Until a probe gets its response, a call waits for that only briefly.
+			await.NoError(t, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
+			if err := within(t, promised(2*idleTimeout), "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 				t.Errorf("after it: %v", err)
 			}
-			await.NoError(t, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
 			m.wantContent("dir/file", "x")
 			again, err := os.Open(m.path("file"))
 			must(t, err)
@@ -284,7 +307,7 @@ func TestCloseFailsIfTheUploadFails(t *testing.T) {
 	must(t, err)
 	_, err = f.WriteString("new content")
 	must(t, err)
-	if err := within(t, time.Minute, "close", f.Close); !errors.Is(err, syscall.EIO) {
+	if err := within(t, callTime, "close", f.Close); !errors.Is(err, syscall.EIO) {
 		t.Errorf("got %v", err)
 	}
 	if got := string(s.object("file")); got != "old" {
@@ -332,11 +355,13 @@ func TestConcurrentRequestsShareOneWaitForAnUnresponsiveEndpoint(t *testing.T) {
 	defer close(until)
 	e.silence(until)
 	waitExpired(t, session)
-	var all sync.WaitGroup
-	for i := range calls {
-		all.Go(func() {
-			_ = within(t, 4*objectstore.CredentialTimeout, "open", func() error { _, err := os.ReadFile(m.path(fmt.Sprint("f", i))); return err })
-		})
-	}
-	all.Wait()
+	e.wantSharedWaits(t, objectstore.CredentialTimeout+objectstore.CredentialTTL, func() {
+		var all sync.WaitGroup
+		for i := range calls {
+			all.Go(func() {
+				_ = within(t, callTime, "open", func() error { _, err := os.ReadFile(m.path(fmt.Sprint("f", i))); return err })
+			})
+		}
+		all.Wait()
+	})
 }

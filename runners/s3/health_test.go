@@ -31,10 +31,10 @@ func statfs(name string) error {
 }
 
 // until calls statfs until it returns want.
-func (m *mount) until(want error, limit time.Duration) {
+func (m *mount) until(want error) {
 	m.t.Helper()
-	await.Within(limit).NoError(m.t, fmt.Sprintf("statfs returns %v", want), func() error {
-		if err := within(m.t, 2*objectstore.HealthTimeout, "statfs", m.statfs); !errors.Is(err, want) {
+	await.Within(promised(3*healthTTL)).NoError(m.t, fmt.Sprintf("statfs returns %v", want), func() error {
+		if err := within(m.t, promised(2*objectstore.HealthTimeout), "statfs", m.statfs); !errors.Is(err, want) {
 			return fmt.Errorf("got %v", err) //nolint:errorlint // it may be nil
 		}
 		return nil
@@ -51,6 +51,7 @@ func (s *server) requests() (sum int) {
 	return sum
 }
 
+//soak:also filesystems
 func TestStatfsReportsWhetherTheServerResponds(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
@@ -70,22 +71,22 @@ func TestStatfsReportsWhetherTheServerResponds(t *testing.T) {
 	}
 	for _, kind := range []string{"refuse", "hang", "unavailable"} {
 		s.fault(kind)
-		m.until(syscall.EIO, 3*healthTTL)
-		must(t, within(t, objectstore.HealthTimeout, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
+		m.until(syscall.EIO)
+		must(t, within(t, promised(objectstore.HealthTimeout), "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 		if err := m.statfs(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("%s: got %v", kind, err)
 		}
 		s.clearFaults()
-		m.until(nil, 3*healthTTL)
+		m.until(nil)
 	}
 	must(t, os.Rename(s.dir, s.dir+"-gone"))
-	m.until(syscall.EIO, 3*healthTTL)
+	m.until(syscall.EIO)
 	must(t, os.Rename(s.dir+"-gone", s.dir))
-	m.until(nil, 3*healthTTL)
+	m.until(nil)
 	e.refuse(404)
-	m.until(syscall.EIO, 3*healthTTL)
+	m.until(syscall.EIO)
 	e.set(s.Credentials)
-	m.until(nil, 3*healthTTL)
+	m.until(nil)
 }
 
 func TestFileNamesAreNotLogged(t *testing.T) {

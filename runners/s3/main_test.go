@@ -288,10 +288,12 @@ func (s *server) has(key string) bool {
 type endpoint struct {
 	mu      sync.Mutex
 	have    credentials
+	next    credentials   // unless it is empty, it replaces have after one response
 	status  int           // of every response, unless it is 0
 	silent  chan struct{} // if not nil, requests block until it is closed
 	given   int           // responses with the current credentials
 	refused int           // requests that got status
+	ignored int           // requests that blocked
 	url     string
 }
 
@@ -314,6 +316,12 @@ func startEndpoint(t testing.TB, have credentials) *endpoint {
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.mu.Lock()
 	have, status, silent := e.have, e.status, e.silent
+	if e.next != (credentials{}) {
+		e.have, e.next = e.next, credentials{}
+	}
+	if silent != nil {
+		e.ignored++
+	}
 	e.mu.Unlock()
 	if silent != nil {
 		<-silent
@@ -347,6 +355,18 @@ func (e *endpoint) set(have credentials) {
 	e.have, e.status, e.given = have, 0, 0
 }
 
+// setOnce serves credentials to one request, and then the next ones. isTaken reports whether that request has come.
+func (e *endpoint) setOnce(once, next credentials) (isTaken func() bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.have, e.next = once, next
+	return func() bool {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		return e.have == next
+	}
+}
+
 // served returns how often the current credentials have been fetched.
 func (e *endpoint) served() int {
 	e.mu.Lock()
@@ -364,6 +384,13 @@ func (e *endpoint) silence(until chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.silent = until
+}
+
+// ignoredRequests returns how many requests have met the silence.
+func (e *endpoint) ignoredRequests() int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.ignored
 }
 
 // mount is a runner and its mount.

@@ -161,7 +161,7 @@ func TestNamesThatCannotBeKeysAreRefused(t *testing.T) {
 	}
 	for _, prefix := range []string{"\xff\xfe", "a/../b", "..", "./a", "a//b", "x\x01", strings.Repeat("x/", 512) + "y"} {
 		m := launch(t, s, e, "--prefix", prefix)
-		if status := m.wait(20e9); status != exitBadBucket || !strings.HasPrefix(m.stderr.String(), "error: the prefix ") {
+		if status := m.wait(testTimeout); status != exitBadBucket || !strings.HasPrefix(m.stderr.String(), "error: the prefix ") {
 			t.Errorf("%.20q: exit status %d, %s", prefix, status, m.stderr)
 		}
 	}

@@ -25,8 +25,11 @@ var callLimit = idleTimeout + objectstore.HealthTimeout + callsBefore*objectstor
 const callsBefore = 10
 
 // A hanging call holds no lock that another call waits for without a timeout.
+//
+//soak:also filesystems
 func TestEveryCallTimesOutIfTheServerHangs(t *testing.T) { wantTimeouts(t, "hang") }
 
+//soak:also filesystems
 func TestEveryCallTimesOutIfTheServerStalls(t *testing.T) { wantTimeouts(t, "stall") }
 
 func wantTimeouts(t *testing.T, fault string) {
@@ -69,7 +72,7 @@ func wantTimeouts(t *testing.T, fault string) {
 		"mkdir":                       func() error { return os.Mkdir(m.path("dir"), 0o755) },
 	} {
 		calls.Go(func() {
-			err := within(t, callLimit, what, do)
+			err := within(t, promised(callLimit), what, do)
 			// What is written to is on this machine, and a write may have come before the
 			// fsync that it would wait for.
 			isHere := what == "a read of what is written" || what == "a write beside fsync"
@@ -81,7 +84,7 @@ func wantTimeouts(t *testing.T, fault string) {
 	calls.Wait()
 	// Objects cannot be validated without the server, but buffered writes stay readable.
 	for name, flags := range map[string]int{"read": os.O_RDONLY, "written": os.O_RDWR, "other": os.O_RDONLY} {
-		err := within(t, callLimit, "open and read of the file "+name, func() error {
+		err := within(t, promised(callLimit), "open and read of the file "+name, func() error {
 			f, err := os.OpenFile(m.path(name), flags, 0)
 			if err == nil {
 				err = errors.Join(at(f)(), f.Close())
@@ -92,11 +95,11 @@ func wantTimeouts(t *testing.T, fault string) {
 			t.Errorf("the file %s: got %v", name, err)
 		}
 	}
-	must(t, within(t, time.Second, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
+	must(t, within(t, promised(time.Second), "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 
 	s.clearFaults()
 	await.NoError(t, "everything works", func() error {
-		return within(t, 3*callLimit, "a read and two writes", func() error {
+		return within(t, promised(3*callLimit), "a read and two writes", func() error {
 			return errors.Join(at(read)(), os.WriteFile(m.path("written"), []byte("whole"), 0o644), os.WriteFile(m.path("new"), []byte("whole"), 0o644))
 		})
 	})

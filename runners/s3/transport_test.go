@@ -161,7 +161,7 @@ func TestAProxysRefusalIsReportedWithoutItsPassword(t *testing.T) {
 		m := prepare(t, s, startEndpoint(t, s.Credentials))
 		m.command.Env = append(m.command.Env, "NODE_MOUNTS_S3_PROXY="+at)
 		m.begin()
-		if m.wait(40*time.Second) == 0 {
+		if m.wait(testTimeout) == 0 {
 			t.Error("it serves")
 		}
 		if got := m.stderr.String(); !strings.Contains(got, words) || strings.Contains(got, proxyPassword) {
@@ -217,7 +217,7 @@ func TestNoRedirectIsFollowed(t *testing.T) {
 				http.Redirect(w, r, strings.Replace(inner.URL, "127.0.0.1", "localhost", 1)+"/latest/meta-data/", status)
 			}))
 			m := launch(t, s, startEndpoint(t, s.session(time.Hour)), "--endpoint-url", outer.URL)
-			if got := m.wait(40 * time.Second); got != exitBadBucket {
+			if got := m.wait(testTimeout); got != exitBadBucket {
 				t.Errorf("%d: exit status %d", status, got)
 			}
 			if detail := m.stderr.String(); !strings.Contains(detail, words) || strings.Contains(detail, "meta-data") {
@@ -302,7 +302,7 @@ func TestAServersMessageCannotForgeOurOutput(t *testing.T) {
 
 func wantOneLine(t *testing.T, m *mount, status int) {
 	t.Helper()
-	if got := m.wait(40 * time.Second); got != status {
+	if got := m.wait(testTimeout); got != status {
 		t.Errorf("exit status %d, want %d", got, status)
 	}
 	detail := m.stderr.String()

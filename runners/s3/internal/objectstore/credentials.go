@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// credentialTTL is how long credentials are cached. It is short because they may be replaced
+	// CredentialTTL is how long credentials are cached. It is short because they may be replaced
 	// before they expire.
-	credentialTTL = time.Second
+	CredentialTTL = time.Second
 	// CredentialTimeout limits a request to the endpoint.
 	CredentialTimeout = 2 * time.Second
 	// CredentialBackoff is how long valid cached credentials are used after a failed request, without
@@ -57,7 +57,7 @@ func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), CredentialTimeout)
 	defer cancel()
 	creds, err := c.endpoint.Retrieve(ctx)
-	c.nextRefresh = time.Now().Add(credentialTTL)
+	c.nextRefresh = time.Now().Add(CredentialTTL)
 	var response interface{ HTTPStatusCode() int }
 	isTokenUnknown := errors.As(err, &response) && response.HTTPStatusCode() == http.StatusForbidden
 	var refusal smithy.APIError
