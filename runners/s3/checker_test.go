@@ -36,13 +36,22 @@ func checkTime(t *testing.T) time.Duration {
 	return soak.Size(15*time.Second, 45*time.Minute)
 }
 
-func checkSeed(t *testing.T) uint64 {
-	if text := os.Getenv("NODE_MOUNTS_CHECK_SEED"); text != "" {
-		seed, err := strconv.ParseUint(text, 10, 64)
-		must(t, err)
-		return seed
-	}
-	return rand.Uint64()
+// sharedRand returns a generator with the test's seed that is safe for concurrent use.
+func sharedRand(t *testing.T) *rand.Rand { return newSharedRand(soak.Seed(t)) }
+
+func newSharedRand(seed uint64) *rand.Rand {
+	return rand.New(&lockedSource{source: rand.NewPCG(seed, 0)})
+}
+
+type lockedSource struct {
+	mu     sync.Mutex // guards source
+	source rand.Source
+}
+
+func (s *lockedSource) Uint64() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.source.Uint64()
 }
 
 // refuses reports whether an error is expected because a bucket does not support the operation.
@@ -87,7 +96,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 			m.begin()
 			m.names("")
 			o := fscheck.Options{
-				Dir: m.dir, Seed: checkSeed(t), Duration: checkTime(t), UID: owner, GID: group, MayRefuse: refuses,
+				Dir: m.dir, Seed: soak.Seed(t), Duration: checkTime(t), UID: owner, GID: group, MayRefuse: refuses,
 				ReadBackend: stored, CloseNeedsWrite: true, LargeFiles: c.streams,
 				// versitygw lists what it is about to rename.
 				IsTemporary: func(name string) bool { return strings.Contains(name, ".sgwtmp.") },
@@ -178,12 +187,13 @@ func TestTwoNodesThatWriteTheSameFiles(t *testing.T) {
 	}
 	mounts := map[string]*mount{"a": start(t, s, e), "b": start(t, s, e)}
 	end := time.Now().Add(min(checkTime(t), time.Minute))
+	random := sharedRand(t)
 	var writers sync.WaitGroup
 	for writer, m := range mounts {
 		for _, key := range keys {
 			writers.Go(func() {
 				for i := 0; time.Now().Before(end); i++ {
-					size := 1 + rand.IntN(100_000)
+					size := 1 + random.IntN(100_000)
 					if i%20 == 19 {
 						size += objectstore.PartSize // stored in parts
 					}

@@ -138,9 +138,10 @@ func (f *fakeS3) openUploads() int {
 // executed.
 func (f *fakeS3) disturb(random *mathrand.Rand) (end func()) {
 	kind, share := random.IntN(3), []float64{0.1, 0.5, 1}[random.IntN(3)]
+	perRequest := newSharedRand(random.Uint64())
 	var fault http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
 		switch {
-		case mathrand.Float64() >= share:
+		case perRequest.Float64() >= share:
 			f.serve(w, r)
 		case kind == 0:
 			f.slowDown(w, r)

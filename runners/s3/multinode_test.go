@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -680,7 +679,8 @@ func TestOpeningAFileDoesNotDisturbItsWriter(t *testing.T) {
 
 // withLatency is a proxy that delays each request by up to 60 ms, like a server in another region.
 func withLatency(t *testing.T, s *server) (url string) {
-	wait := func() { await.SimulatedLatency(time.Duration(rand.IntN(30)) * time.Millisecond) }
+	random := sharedRand(t)
+	wait := func() { await.SimulatedLatency(time.Duration(random.IntN(30)) * time.Millisecond) }
 	return intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		wait()
 		p.ServeHTTP(w, r)
@@ -837,6 +837,8 @@ func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 }
 
 // Several processes of one node append to one log, each with its own open and close.
+//
+//soak:also filesystems
 func TestEveryLineThatWasAppendedIsThere(t *testing.T) {
 	s := startServer(t)
 	s.put("log", []byte("first\n"))
@@ -848,6 +850,7 @@ func TestEveryLineThatWasAppendedIsThere(t *testing.T) {
 		want   = map[string]bool{}
 		failed int
 	)
+	random := sharedRand(t)
 	for writer := range 4 {
 		all.Go(func() {
 			for i := range 50 {
@@ -860,7 +863,7 @@ func TestEveryLineThatWasAppendedIsThere(t *testing.T) {
 					failed++
 				}
 				mu.Unlock()
-				await.SimulatedLatency(time.Duration(rand.IntN(50)) * time.Millisecond)
+				await.SimulatedLatency(time.Duration(random.IntN(50)) * time.Millisecond)
 			}
 		})
 	}

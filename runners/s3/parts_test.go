@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // wantFinalWarning stops the runner, and checks that it has printed a warning.
@@ -44,9 +44,7 @@ func (f *fakeS3) countUploads() *atomic.Int64 {
 //soak:also filesystems
 func TestAFileLargerThanTheCacheAllowsAnyAccess(t *testing.T) {
 	f, _, file := startStream(t)
-	seed := checkSeed(t)
-	t.Log("seed", seed)
-	random, noise := rand.New(rand.NewPCG(seed, 0)), []byte(aperiodic(4*smallPart))
+	random, noise := soak.Rand(t), []byte(aperiodic(4*smallPart))
 	content, stored := pattern(largeFile), []byte("old")
 	resize := func(size int) { content = append(content, make([]byte, max(0, size-len(content)))...)[:size] }
 	for range sample(1500) {

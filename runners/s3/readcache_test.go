@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -18,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // traffic counts the requests to a fakeS3.
@@ -102,6 +102,7 @@ func TestAReadOnlyMountSeesChangesAfterTheTTL(t *testing.T) {
 	}
 }
 
+//soak:also filesystems
 func TestAFileThatIsReadOutOfOrderIsDownloadedOnce(t *testing.T) {
 	const tensor, tensors = 1_300_001, 100
 	content := pattern(tensor * tensors)
@@ -109,7 +110,7 @@ func TestAFileThatIsReadOutOfOrderIsDownloadedOnce(t *testing.T) {
 	file, err := os.Open(m.path("model"))
 	must(t, err)
 	defer file.Close()
-	for _, i := range rand.Perm(tensors) {
+	for _, i := range soak.Rand(t).Perm(tensors) {
 		must(t, readAt(file, content[i*tensor:][:tensor], int64(i*tensor)))
 	}
 	if got := counts.bytes.Load(); got != int64(len(content)) {

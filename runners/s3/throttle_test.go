@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"testing"
 	"time"
@@ -20,9 +19,9 @@ func TestThrottlingDelaysEveryOperationButFailsNone(t *testing.T) {
 	m.command.Env = append(m.command.Env, fullBackoffVariable+"=1")
 	m.begin()
 	must(t, m.shell("ls -R"))
-	began := time.Now()
+	began, random := time.Now(), sharedRand(t)
 	var throttle http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
-		if time.Since(began) < 8*time.Second || rand.IntN(5) == 0 {
+		if time.Since(began) < 8*time.Second || random.IntN(5) == 0 {
 			f.slowDown(w, r)
 		} else {
 			f.serve(w, r)
