@@ -28,6 +28,7 @@ import (
 
 	"github.com/datalayer/node-mounts/test/assets"
 	"github.com/datalayer/node-mounts/test/fscheck"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -461,6 +462,12 @@ func cacheDir(t testing.TB) string {
 	return dir
 }
 
+// refusingAddress returns a host and a port that the test holds, and on which nothing listens.
+func refusingAddress(t testing.TB) string {
+	t.Helper()
+	return "127.0.0.1:" + ports.Reserve(t)
+}
+
 // launch starts a runner.
 func launch(t testing.TB, s *server, e *endpoint, args ...string) *mount {
 	t.Helper()
@@ -491,12 +498,13 @@ func prepareAt(t testing.TB, dir string, s *server, e *endpoint, args ...string)
 		}
 	}
 	m.command = exec.Command(runnerProgram, append(all, args...)...)
+	noProxy := "http://" + refusingAddress(t)
 	m.command.Env = []string{
 		"GOMEMLIMIT=400MiB",
 		runVariable + "=1", "AWS_CONTAINER_CREDENTIALS_FULL_URI=" + e.url, "AWS_CONTAINER_AUTHORIZATION_TOKEN=" + endpointToken,
 		// What must not be looked at.
 		"AWS_ACCESS_KEY_ID=AKIAWRONG", "AWS_SECRET_ACCESS_KEY=wrong", "AWS_CA_BUNDLE=/nothing", "AWS_REGION=eu-nowhere-1",
-		"AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/nothing", "HTTPS_PROXY=http://127.0.0.1:9", "HTTP_PROXY=http://127.0.0.1:9", "ALL_PROXY=http://127.0.0.1:9",
+		"AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/nothing", "HTTPS_PROXY=" + noProxy, "HTTP_PROXY=" + noProxy, "ALL_PROXY=" + noProxy,
 	}
 	m.command.ExtraFiles = []*os.File{device}
 	m.command.Stderr = m.stderr

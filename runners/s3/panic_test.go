@@ -28,7 +28,7 @@ func serveWithoutClient() error {
 }
 
 func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {
-	m := prepare(t, &server{Region: "eu-west-1", Endpoint: "http://127.0.0.1:9"}, &endpoint{})
+	m := prepare(t, &server{Region: "eu-west-1", Endpoint: "http://" + refusingAddress(t)}, &endpoint{})
 	m.command.Env = []string{panicsVariable + "=1"}
 	must(t, m.command.Start()) // m.begin would fail the test for the panics
 	defer func() { _ = m.command.Process.Kill() }()

@@ -194,7 +194,7 @@ func TestItExitsIfItCannotServeTheBucket(t *testing.T) {
 		{"a revoked key", s, startEndpoint(t, revoked), nil, exitCredentialRefused, "InvalidAccessKeyId"},
 		{"a wrong key", s, startEndpoint(t, credentials{AccessKeyID: s.Credentials.AccessKeyID, SecretAccessKey: "wrong"}), nil, exitCredentialRefused, "SignatureDoesNotMatch"},
 		{"no Secret", s, refusing, nil, exitCredentialRefused, "the Secret is not there"},
-		{"no server", s, whole, []string{"--endpoint-url", "http://127.0.0.1:9"}, exitFailed, "connection refused"},
+		{"no server", s, whole, []string{"--endpoint-url", "http://" + refusingAddress(t)}, exitFailed, "connection refused"},
 		{"an unknown authority", secure, startEndpoint(t, secure.Credentials), nil, exitFailed, "certificate"},
 		{"no such cache", s, whole, []string{"--cache-dir", "/proc/nothing"}, exitFailed, "is not writable"},
 		{"a file", s, whole, []string{"--prefix", "data.csv"}, exitBadBucket, "\"data.csv\" is a file"},

@@ -155,7 +155,7 @@ func TestAProxysRefusalIsReportedWithoutItsPassword(t *testing.T) {
 	refusing.status = http.StatusForbidden
 	for words, at := range map[string]string{
 		"the proxy responded with status 403": at,
-		"connection refused: check the proxy": "http://user:" + proxyPassword + "@127.0.0.1:9",
+		"connection refused: check the proxy": "http://user:" + proxyPassword + "@" + refusingAddress(t),
 		"NODE_MOUNTS_S3_PROXY is not":         "socks://" + proxyPassword,
 	} {
 		m := prepare(t, s, startEndpoint(t, s.Credentials))

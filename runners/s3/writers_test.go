@@ -73,7 +73,7 @@ func TestARedirectedCommandUploadsAtItsExit(t *testing.T) {
 func TestEveryCloseUploadsIfProcessesAreUnknown(t *testing.T) {
 	s := startServer(t)
 	m := prepare(t, s, startEndpoint(t, s.Credentials))
-	m.command.Env = append(m.command.Env, "NODE_MOUNTS_PROCESS_URI=http://127.0.0.1:9")
+	m.command.Env = append(m.command.Env, "NODE_MOUNTS_PROCESS_URI=http://"+refusingAddress(t))
 	m.begin()
 	file, err := os.Create(m.path("file"))
 	must(t, err)
