@@ -182,7 +182,7 @@ func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 	s.put("f", []byte("chapter one\n"))
 	p := newInterceptor(s)
 	var isSlow atomic.Bool
-	var late []*http.Request
+	late := make(chan *http.Request, 1000) // a background retry may add one at any time
 	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPut || !isSlow.Load() {
 			p.ServeHTTP(w, r)
@@ -192,7 +192,7 @@ func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 		must(t, err)
 		kept := r.Clone(context.Background())
 		kept.Body = io.NopCloser(bytes.NewReader(body))
-		late = append(late, kept)
+		late <- kept
 		http.Error(w, "Gateway Timeout", http.StatusGatewayTimeout)
 	}))
 	t.Cleanup(proxy.Close)
@@ -205,9 +205,9 @@ func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 	isSlow.Store(false)
 	must(t, m.shell("cp f~ f; sync f"))
 	s.wantObject("f", "chapter one\n")
-	for _, r := range late {
+	for len(late) > 0 {
 		resp := httptest.NewRecorder()
-		p.ServeHTTP(resp, r)
+		p.ServeHTTP(resp, <-late)
 		t.Logf("a late request gets status %d", resp.Code)
 	}
 	s.wantObject("f", "chapter one\n")
@@ -240,8 +240,12 @@ func TestLoseNoNewerFileToARetry(t *testing.T) {
 					s.wantObject("f", "the whole result")
 				} else {
 					t.Logf("there is %q", s.keys())
+					want := "the whole result"
+					if script == "truncate -s 4 f" { // a background retry has discarded the older file
+						want = want[:4]
+					}
 					for _, key := range s.keys() {
-						s.wantObject(key, "the whole result")
+						s.wantObject(key, want)
 					}
 				}
 			})

@@ -204,12 +204,7 @@ func TestTheSourceOfARenameWithALateDeleteCanBeOverwritten(t *testing.T) {
 		t.Error("the upload succeeded")
 	}
 	s.clearFaults()
-	await.NoError(t, "it is stored", func() error {
-		if got := string(s.object("y")); got != "new" {
-			return fmt.Errorf("y is %q", got)
-		}
-		return nil
-	})
+	s.eventuallyHas(t, "y", "new") // a retry of the delete may come first
 	s.wantObject("z", "old content")
 }
 

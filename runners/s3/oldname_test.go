@@ -56,10 +56,8 @@ func useTheOldName(t *testing.T, s *realStore) {
 		must(t, errors.Join(p.upload("old/a", []byte("a")), p.upload("old/sub/b", []byte("b"))))
 		var deletesWork atomic.Bool
 		url := intercept(t, p.server, func(proxy *interceptor, w http.ResponseWriter, r *http.Request) {
-			// A denied delete of a rename's intent is not retried. It is sent early if the script leaves no object to delete.
-			isIntent := strings.Contains(r.URL.Path, objectstore.TempDir+"/rename-")
 			switch {
-			case r.Method != http.MethodDelete || isIntent || deletesWork.Load():
+			case !deletesOldName(r) || deletesWork.Load():
 				proxy.ServeHTTP(w, r)
 			case c.from == "old":
 				http.Error(w, "<Error><Code>AccessDenied</Code></Error>", http.StatusForbidden)
@@ -212,7 +210,7 @@ func TestTheOldNameIsWrittenDespiteALostResponse(t *testing.T) {
 		must(t, syscall.Rename(m.path("old"), m.path("new")))
 		var written sync.Map
 		f.intercept(func(w http.ResponseWriter, r *http.Request) {
-			if r.Method == http.MethodDelete {
+			if deletesOldName(r) {
 				f.refuse(w, http.StatusForbidden, "AccessDenied")
 				return
 			}

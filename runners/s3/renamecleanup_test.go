@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -28,10 +29,16 @@ func (m *mount) wantWarning(t *testing.T, text string) {
 	})
 }
 
-// failDeletes responds to DELETE requests with a status and code, until the returned function is called.
+// deletesOldName reports whether a request is a DELETE, but not that of a rename's intent. That one is not retried if
+// it is denied, and a background retry sends it as soon as a test has replaced all old names.
+func deletesOldName(r *http.Request) bool {
+	return r.Method == http.MethodDelete && !strings.Contains(r.URL.Path, objectstore.TempDir+"/rename-")
+}
+
+// failDeletes responds to deletes of old names with a status and code, until the returned function is called.
 func (f *fakeS3) failDeletes(status int, code string) (end func()) {
 	f.intercept(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodDelete {
+		if deletesOldName(r) {
 			f.refuse(w, status, code)
 			return
 		}
