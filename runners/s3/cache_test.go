@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const smallCache = 1 << 20
@@ -158,10 +160,11 @@ func TestClosingAFileFreesCacheSpace(t *testing.T) {
 	}
 }
 
+//soak:also filesystems
 func TestDirectoriesAndRemovedFilesLeaveNothingInTheCache(t *testing.T) {
 	s := startServer(t)
 	m, dir := mountWithSmallCache(t, s)
-	for i := range 100 {
+	for i := range soak.Size(30, 100) {
 		folder := m.path(fmt.Sprint("a/b", i, "/c/d"))
 		must(t, os.MkdirAll(folder, 0o755))
 		f, err := os.Create(filepath.Join(folder, "file"))

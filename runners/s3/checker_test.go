@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/test/fscheck"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -183,18 +185,24 @@ func TestTwoNodesThatWriteTheSameFiles(t *testing.T) {
 	e := startEndpoint(t, s.Credentials)
 	keys := []string{"one", "two", "three"}
 	for _, key := range keys {
-		s.put(key, []byte("a"))
+		s.put(key, []byte("0"))
 	}
 	mounts := map[string]*mount{"a": start(t, s, e), "b": start(t, s, e)}
-	end := time.Now().Add(min(checkTime(t), time.Minute))
+	end := time.Now().Add(soak.Size(0, time.Minute))
 	random := sharedRand(t)
+	const minWrites = 20
+	var isProven atomic.Bool
+	var finished atomic.Int32
 	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer isProven.Store(true)
 	for writer, m := range mounts {
 		for _, key := range keys {
 			writers.Go(func() {
-				for i := 0; time.Now().Before(end); i++ {
+				defer finished.Add(1)
+				for i := 0; i < minWrites || !isProven.Load(); i++ {
 					size := 1 + random.IntN(100_000)
-					if i%20 == 19 {
+					if i%minWrites == minWrites/2 {
 						size += objectstore.PartSize // stored in parts
 					}
 					if err := os.WriteFile(m.path(key), bytes.Repeat([]byte(writer), size), 0o644); err != nil {
@@ -206,18 +214,16 @@ func TestTwoNodesThatWriteTheSameFiles(t *testing.T) {
 		}
 	}
 	seen := map[byte]int{}
-	for time.Now().Before(end) {
+	await.Within(10*time.Minute).Every(time.Millisecond).Until(t, "both nodes have written", func() bool {
 		for _, key := range keys {
 			content := s.object(key)
-			if len(content) == 0 || len(bytes.Trim(content, string(content[:1]))) != 0 {
+			if len(content) == 0 || bytes.Count(content, content[:1]) != len(content) {
 				t.Fatalf("%s has %d bytes of more than one writer", key, len(content))
 			}
 			seen[content[0]]++
 		}
-	}
-	writers.Wait()
-	if seen['a'] == 0 || seen['b'] == 0 {
-		t.Errorf("nothing was proven: %v", seen)
-	}
+		isProven.Store(seen['a'] > 0 && seen['b'] > 0 && time.Now().After(end))
+		return int(finished.Load()) == len(mounts)*len(keys)
+	})
 	t.Logf("objects seen of each: %d and %d", seen['a'], seen['b'])
 }

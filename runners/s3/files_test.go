@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 func mountBucket(t testing.TB, args ...string) (*server, *mount) {
@@ -335,11 +336,13 @@ func TestUnsupportedOperationsFail(t *testing.T) {
 	m.wantContent("file", "x")
 }
 
+//soak:also filesystems
 func TestPrefixes(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	prefixes := []string{"plain", "slash/", "a/b.c/d", "with space", "it's \"quoted\"", "100%41", "naïve/日本", "~tilde+plus&and", "..dots..", "-dash"}
-	for _, name := range oddNames {
+	for _, i := range soak.Rand(t).Perm(len(oddNames))[:soak.Size(8, len(oddNames))] {
+		name := oddNames[i]
 		prefixes = append(prefixes, name, "in/"+name+"/"+name)
 	}
 	for _, prefix := range prefixes {

@@ -908,11 +908,13 @@ func TestTheLastOfTwoRedirectionsWins(t *testing.T) {
 }
 
 // A file that gets the name that it has, while another node replaces it.
+//
+//soak:also filesystems
 func TestRenamingAFileToItselfDoesNotDeadlock(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0"))
 	m := start(t, s, startEndpoint(t, s.Credentials))
-	end := time.Now().Add(3 * time.Second)
+	end := time.Now().Add(sample(3 * time.Second))
 	var all sync.WaitGroup
 	for range 4 {
 		all.Go(func() {
