@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync"
@@ -194,12 +195,34 @@ func (e *endpoint) wantSharedWaits(t *testing.T, period time.Duration, calls fun
 	}
 }
 
+// startWithCredentialTimeout starts a runner that gives the endpoint only the usual time.
+func startWithCredentialTimeout(t *testing.T, s *server, e *endpoint) *mount {
+	t.Helper()
+	m := prepare(t, s, e)
+	m.command.Env = append(m.command.Env, shortCredentialTimeoutVariable+"=1")
+	m.begin()
+	m.names("") // waits until it serves
+	return m
+}
+
+func TestAMountStartsAlthoughTheAgentIsBusy(t *testing.T) {
+	s := startServer(t)
+	s.put("file", []byte("x"))
+	e := startEndpoint(t, s.Credentials)
+	busy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		await.SimulatedLatency(objectstore.CredentialTimeout * 5 / 4)
+		e.ServeHTTP(w, r)
+	}))
+	t.Cleanup(busy.Close)
+	startWithCredentialTimeout(t, s, &endpoint{url: busy.URL + "/credentials"}).wantContent("file", "x")
+}
+
 func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T) {
 	s := startServer(t)
 	content := pattern(32 << 20)
 	s.put("file", content)
 	e := startEndpoint(t, s.session(time.Hour))
-	m := start(t, s, e)
+	m := startWithCredentialTimeout(t, s, e)
 	f, err := os.Open(m.path("file"))
 	must(t, err)
 	defer f.Close()
@@ -344,7 +367,7 @@ func TestConcurrentRequestsShareOneWaitForAnUnresponsiveEndpoint(t *testing.T) {
 		s.put(fmt.Sprint("f", i), []byte("x"))
 	}
 	e := startEndpoint(t, s.session(time.Hour))
-	m := start(t, s, e)
+	m := startWithCredentialTimeout(t, s, e)
 	session := s.session(4 * time.Second)
 	e.set(session)
 	await.Until(t, "the runner has the short session", func() bool {

@@ -49,6 +49,8 @@ const (
 	// Unless this is set, it serves only when its probe has finished. Otherwise a slow machine would decide whether a
 	// test's writes are conditional, and whether the test counts the probe's requests.
 	shortProbeWaitVariable = "NODE_MOUNTS_S3_TEST_SHORT_PROBE_WAIT"
+	// Unless this is set, it waits for the credential endpoint as long as a slow machine needs.
+	shortCredentialTimeoutVariable = "NODE_MOUNTS_S3_TEST_SHORT_CREDENTIAL_TIMEOUT"
 	// Where this is set, it hardly waits for space in the cache.
 	fullCacheVariable = "NODE_MOUNTS_S3_TEST_FULL_CACHE"
 	// Where this is set, streams have parts of smallPart bytes, and a window of two parts.
@@ -79,6 +81,9 @@ func TestMain(m *testing.M) {
 		}
 		if os.Getenv(shortProbeWaitVariable) == "" {
 			probeWait = time.Hour
+		}
+		if os.Getenv(shortCredentialTimeoutVariable) == "" {
+			credentialTimeout = testTimeout
 		}
 		if os.Getenv(smallPartsVariable) != "" {
 			streamPartSize, streamWindow, minKeptSize = smallPart, 2*smallPart, smallPart

@@ -22,6 +22,9 @@ var (
 	inDoubtWindow   = time.Minute
 )
 
+// credentialTimeout limits a request to the credential endpoint. Tests lengthen it.
+var credentialTimeout = objectstore.CredentialTimeout
+
 // options holds the flags and the environment of the daemon. parseFlags describes each field.
 type options struct {
 	store               objectstore.Config
@@ -84,7 +87,7 @@ func parseFlags(args []string) (options, error) {
 func (o *options) readEnvironment() (err error) {
 	token := os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")
 	if !o.anonymous {
-		o.store.Credentials = objectstore.EndpointCredentials(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), token)
+		o.store.Credentials = objectstore.EndpointCredentials(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), token, credentialTimeout)
 	}
 	o.processes = newProcessResolver(os.Getenv("NODE_MOUNTS_PROCESS_URI"), token)
 	o.store.Proxy, err = parseProxy(os.Getenv("NODE_MOUNTS_S3_PROXY"))

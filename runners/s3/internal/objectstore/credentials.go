@@ -16,8 +16,11 @@ const (
 	// CredentialTTL is how long credentials are cached. It is short because they may be replaced
 	// before they expire.
 	CredentialTTL = time.Second
-	// CredentialTimeout limits a request to the endpoint.
+	// CredentialTimeout is the usual limit of a request to the endpoint. It is short because programs wait for it.
 	CredentialTimeout = 2 * time.Second
+	// firstCredentialTimeout limits the first request, without which the mount fails. The agent gives a daemon 15 s to
+	// start.
+	firstCredentialTimeout = 10 * time.Second
 	// CredentialBackoff is how long valid cached credentials are used after a failed request, without
 	// another one: the endpoint is down while the agent restarts.
 	CredentialBackoff = 5 * time.Second
@@ -28,21 +31,24 @@ const (
 // Secret.
 type credentialCache struct {
 	endpoint *endpointcreds.Provider
+	timeout  time.Duration
 
 	mu          sync.Mutex // guards the fields below; held during a request, so that concurrent callers share its result
 	cached      aws.Credentials
 	err         error // why cached is empty
 	nextRefresh time.Time
+	hasAsked    bool
 }
 
-// EndpointCredentials returns the credentials that the agent serves at a URL, to callers with the token.
-func EndpointCredentials(endpoint, token string) aws.CredentialsProvider {
+// EndpointCredentials returns the credentials that the agent serves at a URL, to callers with the token. timeout
+// limits each request but the first, which may take longer.
+func EndpointCredentials(endpoint, token string, timeout time.Duration) aws.CredentialsProvider {
 	provider := endpointcreds.New(endpoint, func(o *endpointcreds.Options) {
 		o.AuthorizationToken = token
 		o.Retryer = aws.NopRetryer{}
 		o.HTTPClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	})
-	return &credentialCache{endpoint: provider}
+	return &credentialCache{endpoint: provider, timeout: timeout}
 }
 
 // Retrieve implements [aws.CredentialsProvider].
@@ -54,7 +60,12 @@ func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	if hasResult && time.Now().Before(c.nextRefresh) {
 		return c.cached, c.err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), CredentialTimeout)
+	timeout := c.timeout
+	if !c.hasAsked {
+		timeout = max(timeout, firstCredentialTimeout)
+	}
+	c.hasAsked = true
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	creds, err := c.endpoint.Retrieve(ctx)
 	c.nextRefresh = time.Now().Add(CredentialTTL)
