@@ -25,6 +25,25 @@ func (s *server) has(key string) bool {
 	return err == nil
 }
 
+func (s *server) stats() (counts map[string]int) {
+	s.t.Helper()
+	s.control("GET", "/stats", &counts)
+	return counts
+}
+
+// waitUntil replaces test/await, which this module cannot import: it needs other versions of the AWS SDK than the main
+// module.
+func waitUntil(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	const timeout = 2 * time.Minute
+	deadline := time.Now().Add(timeout)
+	for tick := time.Tick(10 * time.Millisecond); !holds(); {
+		if now := <-tick; now.After(deadline) {
+			t.Fatalf("%s: not within %s", what, timeout)
+		}
+	}
+}
+
 func TestACutResponseEndsEarly(t *testing.T) {
 	for _, args := range [][]string{nil, {"--tls"}} {
 		s := start(t, args...)
@@ -85,20 +104,18 @@ func TestLateRequestsAreExecutedWithoutTheirClients(t *testing.T) {
 				t.Fatal(err)
 			}
 			s.control("POST", "/fault?kind=late", nil)
+			before := s.stats()
 			if put(t, limited, "data", "large", large) == nil || remove(t, limited, name) == nil {
 				t.Error("a late request got a response")
 			}
+			waitUntil(t, "both requests have met the fault", func() bool {
+				now := s.stats()
+				return now["put"] > before["put"] && now["delete"] > before["delete"]
+			})
 			if ends {
 				s.control("DELETE", "/fault", nil)
 			} else {
-				// This module cannot import test/await: it needs other versions of the AWS SDK than the main module.
-				deadline := time.Now().Add(lateness + 10*time.Second)
-				for now := range time.Tick(10 * time.Millisecond) {
-					executed := !s.has(name) && s.has("large")
-					if executed || now.After(deadline) {
-						break
-					}
-				}
+				waitUntil(t, "both requests are executed", func() bool { return !s.has(name) && s.has("large") })
 			}
 			got, _ := os.ReadFile(filepath.Join(s.dir, "data", "large"))
 			if s.has(name) || string(got) != large {
