@@ -29,6 +29,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
@@ -277,15 +278,10 @@ func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 	startRelay(t, flags)
 	share.until("mounted in 1 sandbox")
 	// The sandbox's side knows it a moment later.
-	for late := time.Now().Add(20 * time.Second); ; {
-		text, err := os.ReadFile("/mnt/thesis/chapter")
-		if string(text) == "one" {
-			break
-		}
-		if time.Now().After(late) {
-			t.Fatalf("the sandbox reads %q, %v", text, err)
-		}
-	}
+	await.Until(t, "the sandbox reads the file", func() bool {
+		text, _ := os.ReadFile("/mnt/thesis/chapter")
+		return string(text) == "one"
+	})
 }
 
 func TestARelayServesHealthAndMetrics(t *testing.T) {
@@ -351,14 +347,7 @@ func TestStoppingAnOldMountLeavesTheNewOne(t *testing.T) {
 	}
 	share, old := mount()
 	must(t, share.cmd.Process.Kill())
-	for late := time.Now().Add(20 * time.Second); ; {
-		if _, err := os.ReadDir("/mnt/thesis"); err != nil {
-			break
-		}
-		if time.Now().After(late) {
-			t.Fatal("the folder is read without the laptop")
-		}
-	}
+	await.Until(t, "reads fail without the laptop", func() bool { _, err := os.ReadDir("/mnt/thesis"); return err != nil })
 	mount()
 	must(t, old.cmd.Process.Signal(os.Interrupt))
 	old.ends()

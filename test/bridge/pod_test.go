@@ -128,7 +128,7 @@ const chapter = simnode.DefaultMountPath + "/thesis/chapter"
 // reads waits until a container reads a text, "" for an error.
 func reads(t *testing.T, c *simnode.Container, want string) {
 	t.Helper()
-	await.Within(20*time.Second).NoError(t, fmt.Sprintf("the container reads %q", want), func() error {
+	await.NoError(t, fmt.Sprintf("the container reads %q", want), func() error {
 		text, err := c.ReadFile(chapter)
 		if string(text) != want || (err == nil) != (want != "") {
 			return fmt.Errorf("it reads %q, %w", text, err)

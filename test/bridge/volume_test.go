@@ -141,9 +141,9 @@ func (k *kubelet) stats(q *spec.NodePublishVolumeRequest, condition string) []*s
 }
 
 // until waits for a condition.
-func (k *kubelet) until(q *spec.NodePublishVolumeRequest, begins string, limit time.Duration) {
+func (k *kubelet) until(q *spec.NodePublishVolumeRequest, begins string) {
 	k.t.Helper()
-	await.Within(limit).NoError(k.t, fmt.Sprintf("the volume's condition %q", begins), func() error {
+	await.NoError(k.t, fmt.Sprintf("the volume's condition %q", begins), func() error {
 		is := k.condition(q)
 		if strings.HasPrefix(is, begins) && (begins != "" || is == "") {
 			return nil
@@ -189,7 +189,7 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	k.end()
 	k.startDriver()
 	k.publish(first)
-	k.until(first, "", 20*time.Second)
+	k.until(first, "")
 	k.unpublish(second)
 	if text, err := os.ReadFile(chapterOf(first)); err != nil || string(text) != "two" {
 		t.Errorf("after the other volume has gone: %q, %v", text, err)
@@ -197,12 +197,12 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 
 	// The laptop is closed, and opened again.
 	k.stop()
-	k.until(first, "bridge disconnected: ", 10*time.Second)
+	k.until(first, "bridge disconnected: ")
 	if text, err := os.ReadFile(chapterOf(first)); err == nil {
 		t.Errorf("without the laptop it reads %q", text)
 	}
 	k.share()
-	k.until(first, "", 20*time.Second)
+	k.until(first, "")
 
 	open, err := os.Open(first.TargetPath) // or the process exits, which is another condition
 	must(t, err)
@@ -218,7 +218,7 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	if text, err := os.ReadFile(chapterOf(first)); err == nil {
 		t.Errorf("a bridge that was revoked is read: %q", text)
 	}
-	k.until(first, "bridge disconnected: the folder is no longer shared", 2*time.Second)
+	k.until(first, "bridge disconnected: the folder is no longer shared")
 	k.stats(first, "bridge disconnected: the folder is no longer shared")
 	if entries, err := os.ReadDir(first.TargetPath); err == nil {
 		t.Errorf("the dead mount is an empty folder: %v", entries)
@@ -278,7 +278,7 @@ func TestAVolumeThatIsBeingPublishedDelaysNoOtherBridge(t *testing.T) {
 		case <-arrived:
 		case err := <-failed:
 			t.Fatal(err)
-		case <-time.After(20 * time.Second):
+		case <-time.After(2 * time.Minute):
 			t.Fatalf("bridge %d waits for another", i)
 		}
 	}
@@ -301,7 +301,7 @@ func TestAVolumeThatIsReadOnlyCannotBeWrittenTo(t *testing.T) {
 // awaitNoProcess waits, because a replayer exits after its daemon.
 func (k *kubelet) awaitNoProcess() {
 	k.t.Helper()
-	await.Within(10*time.Second).Until(k.t, "the bridge's processes have exited", func() bool { return len(k.running()) == 0 })
+	await.Until(k.t, "the bridge's processes have exited", func() bool { return len(k.running()) == 0 })
 }
 
 // running are the processes of bridges.

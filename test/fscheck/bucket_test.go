@@ -332,7 +332,7 @@ func TestAnIncorrectBucketIsDetected(t *testing.T) {
 		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
 			inner := &recorder{TB: t}
-			checkBucket(inner, bug, 1, 20*time.Second)
+			checkBucket(inner, bug, 1, 2*time.Minute) // it ends at the first failure
 			if len(inner.errors) != 1 {
 				t.Fatalf("%d failures: %q", len(inner.errors), inner.errors)
 			}

@@ -92,7 +92,7 @@ func TestAnIncorrectResultIsDetected(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				Check(inner, Options{Dir: dir, Seed: 1, Duration: 20 * time.Second})
+				Check(inner, Options{Dir: dir, Seed: 1, Duration: 2 * time.Minute}) // it ends at the first failure
 			}()
 			r := rand.New(rand.NewPCG(1, 2))
 			for {

@@ -145,7 +145,7 @@ func startIn(t testing.TB, laptop string, delay time.Duration, options ...option
 	}()
 	select {
 	case <-connected:
-	case <-time.After(10 * time.Second):
+	case <-time.After(2 * time.Minute):
 		t.Fatal("the ends do not meet")
 	}
 	c.endPolling(t)

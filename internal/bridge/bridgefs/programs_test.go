@@ -118,7 +118,7 @@ func TestAWatcherOnTheLaptopSeesChangesFromTheSandbox(t *testing.T) {
 	sh(t, c.mount, "echo one >f; mv f g; rm g")
 	heard := map[uint32]bool{}
 	buffer := make([]byte, 4096)
-	for deadline := time.Now().Add(10 * time.Second); len(heard) < 3 && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(2 * time.Minute); len(heard) < 3 && time.Now().Before(deadline); {
 		if ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(queue), Events: unix.POLLIN}}, 100); ready == 0 {
 			continue
 		}

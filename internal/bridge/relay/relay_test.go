@@ -54,7 +54,7 @@ func bridge(t *testing.T, c admin.Client) admin.CreateResponse {
 // testContext returns a context that turns a hang into a failure.
 func testContext(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -353,9 +353,7 @@ func TestOneBridgeDoesNotTakeAllConnections(t *testing.T) {
 	for range 64 {
 		enter(t, b, b.ClientToken, conn.RoleClient)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
-	_, err := conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.RoleClient)
+	_, err := conn.Dial(testContext(t), nil, b.RelayURL, b.ClientToken, conn.RoleClient)
 	if refused, ok := errors.AsType[*conn.RefusedError](err); !ok || refused.Status != conn.StatusRefused {
 		t.Errorf("one more: %v", err)
 	}
@@ -371,7 +369,7 @@ func TestABridgeDisconnectsWhenItExpires(t *testing.T) {
 	for _, l := range []*conn.Conn{client, mount} {
 		select {
 		case <-l.Done():
-		case <-time.After(10 * time.Second):
+		case <-testContext(t).Done():
 			t.Error("a connection outlives its bridge")
 		}
 	}

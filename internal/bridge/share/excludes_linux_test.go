@@ -146,7 +146,7 @@ func TestAnUnresponsiveExcludedMountBlocksNothing(t *testing.T) {
 	must(t, err)
 	must(t, unix.Mount("sshfs", filepath.Join(dir, "remote"), "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device)))
 	t.Cleanup(func() { _ = unix.Unmount(filepath.Join(dir, "remote"), unix.MNT_DETACH) })
-	late := time.AfterFunc(5*time.Second, func() { _ = unix.Close(device) }) // fails every blocked call
+	late := time.AfterFunc(2*time.Minute, func() { _ = unix.Close(device) }) // fails every blocked call
 	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 100}, &wire.Reply{}))
 	for _, req := range []wire.Request{{Operation: wire.OpStat, Name: "remote"}, {Operation: wire.OpMkdir, Name: "remote"}} {
 		if s.dispatch(&req, &wire.Reply{}) == nil {
