@@ -30,8 +30,8 @@ func statfs(name string) error {
 	return nil
 }
 
-// until calls statfs until it returns want.
-func (m *mount) until(want error) {
+// awaitStatfs calls statfs until it returns want.
+func (m *mount) awaitStatfs(want error) {
 	m.t.Helper()
 	await.Within(promised(3*healthTTL)).NoError(m.t, fmt.Sprintf("statfs returns %v", want), func() error {
 		if err := within(m.t, promised(2*objectstore.HealthTimeout), "statfs", m.statfs); !errors.Is(err, want) {
@@ -71,22 +71,22 @@ func TestStatfsReportsWhetherTheServerResponds(t *testing.T) {
 	}
 	for _, kind := range []string{"refuse", "hang", "unavailable"} {
 		s.fault(kind)
-		m.until(syscall.EIO)
+		m.awaitStatfs(syscall.EIO)
 		must(t, within(t, promised(objectstore.HealthTimeout), "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 		if err := m.statfs(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("%s: got %v", kind, err)
 		}
 		s.clearFaults()
-		m.until(nil)
+		m.awaitStatfs(nil)
 	}
 	must(t, os.Rename(s.dir, s.dir+"-gone"))
-	m.until(syscall.EIO)
+	m.awaitStatfs(syscall.EIO)
 	must(t, os.Rename(s.dir+"-gone", s.dir))
-	m.until(nil)
+	m.awaitStatfs(nil)
 	e.refuse(404)
-	m.until(syscall.EIO)
+	m.awaitStatfs(syscall.EIO)
 	e.set(s.Credentials)
-	m.until(nil)
+	m.awaitStatfs(nil)
 }
 
 func TestFileNamesAreNotLogged(t *testing.T) {
