@@ -103,7 +103,10 @@ check-vulnerabilities:
 	GOOS=linux $(ASSET) govulncheck -- govulncheck ./cmd/... ./api/... ./client/... ./grant/...
 	@for r in $(RUNNERS); do (set -x; GOOS=linux $(ASSET) govulncheck -- govulncheck -C runners/$$r ./...) || exit; done
 	@for os in darwin windows; do (set -x; GOOS=$$os $(ASSET) govulncheck -- govulncheck ./cmd/node-mounts) || exit; done
+# `make check` does not read the files of other systems, so this checks their imports and calls too.
 cross:
+	@for os in darwin windows; do (set -x; $(ASSET) golangci-lint -- env GOOS=$$os golangci-lint run --tests=false \
+		--enable-only depguard,forbidigo,gochecknoinits ./internal/bridge/conn ./internal/bridge/share ./internal/store/storage ./internal/store/table) || exit; done
 	GOOS=darwin GOARCH=arm64 $(BUILD) -o /dev/null ./cmd/node-mounts
 	GOOS=windows GOARCH=amd64 $(BUILD) -o /dev/null ./cmd/node-mounts
 	GOOS=linux GOARCH=arm64 $(BUILD) ./cmd/...

@@ -108,16 +108,7 @@ func examples() []example {
 		return head + strings.Repeat("\n", lines) + tail
 	}
 	const unix = "import \"golang.org/x/sys/unix\"\n"
-	imports := func(dir string) string { return "package p\nimport _ \"" + modulePath + "/" + dir + "\" // <-\n" }
 	return []example{
-		{"components", "internal/cli/a.go", true, imports("internal/node/agent")},
-		{"components", "internal/cli/verify/a.go", true, imports("internal/controller/bindings")},
-		{"components", "internal/node/agent/a.go", true, imports("internal/cli")},
-		{"components", "internal/controller/bindings/a.go", true, imports("internal/node/kube")},
-		{"components", "internal/cli/a_test.go", false, imports("internal/node/kube")},
-		{"components", "internal/cli/a.go", false, imports("internal/cli/verify")},
-		{"components", "internal/cli/a.go", false, imports("internal/contract/nodeview")},
-
 		{"a condition", "grant/a.go", true, "package p\nvar x = a || b && c // <-\n"},
 		{"a condition", "grant/a.go", true, "package p\nvar x = a && !(b || c) // <-\n"},
 		{"a condition", "grant/a.go", true, "package p\nvar x = a || b || c || d || e // <-\n"},
@@ -129,87 +120,17 @@ func examples() []example {
 		{"cmp.Or", "grant/a.go", true, "package p\nimport c \"cmp\"\nvar e = c.Or(err, f()) // <-\n"},
 		{"cmp.Or", "grant/a.go", false, "package p\nimport \"cmp\"\nvar s = cmp.Or(name, \"default\")\n"},
 
-		{"shared", "internal/plan/a.go", true, imports("internal/node/journal")},
-		{"shared", "internal/contract/nodeview/a.go", true, imports("internal/node/agent")},
-		{"shared", "internal/linux/mnt/a.go", true, imports("internal/node/agent")},
-		{"shared", "internal/k8s/podinfo/a.go", true, imports("internal/controller/bindings")},
-		{"shared", "internal/bridge/relay/a.go", true, imports("internal/cli")},
-		{"shared", "internal/sandbox/a.go", true, imports("internal/node/agent")},
-		{"shared", "client/a.go", true, imports("internal/node/kube")},
-		{"shared", "client/a_test.go", false, imports("internal/node/kube")},
-		{"shared", "cmd/node-mounts/main.go", false, imports("internal/cli")},
-		{"shared", "internal/dev/demo/a.go", false, imports("internal/node/agent")},
-
-		{"mounts", "internal/node/source/delivery/bind.go", true, "package delivery\n" + unix + "var e = unix.Mount(\"\", \"\", \"\", 0, \"\") // <-\n"},
-		{"mounts", "internal/node/source/delivery/bind.go", true, "package delivery\nimport u \"golang.org/x/sys/unix\"\nfunc f() { u.FsconfigSetFD(0, \"fd\", 1) } // <-\n"},
-		{"mounts", "internal/node/source/delivery/bind.go", true, "package delivery\n" + unix + "var call = unix.MoveMount // <-\n"},
-		{"mounts", "cmd/node-mounts/main.go", true, "package main\nimport \"syscall\"\nfunc f() { syscall.Unmount(\"/\", 0) } // <-\n"},
-		{"mounts", "internal/mntx/a.go", true, "package mntx\n" + unix + "const nr = unix.SYS_MOUNT_SETATTR // <-\n"},
-		{"mounts", "internal/node/agent/a.go", true, "package agent\nimport . \"syscall\" // <-\nfunc f() { Unmount(\"/\", 0) }\n"},
-		{"mounts", "internal/node/agent/a.go", true, "package agent\nimport \"os/exec\"\nvar c = exec.Command(\"/bin/umount\", \"-l\", \"/\") // <-\n"},
-		{"mounts", "internal/node/agent/a.go", false, "package agent\nimport \"os/exec\"\nvar c = exec.Command(\"git\", \"fetch\")\n"},
-		{"mounts", "internal/linux/mnt/kernel.go", false, "package mnt\n" + unix + "var e = unix.Mount(\"\", \"\", \"\", 0, \"\")\n"},
-		{"mounts", "internal/dev/simnode/kubelet.go", false, "package simnode\n" + unix + "var e = unix.Unmount(\"\", 0)\n"},
-		{"mounts", "internal/node/agent/agent_test.go", false, "package agent\n" + unix + "var e = unix.Unmount(\"\", 0)\n"},
-		{"mounts", "internal/node/agent/a.go", false, "package agent\n" + unix + "const flag = unix.MOUNT_ATTR_RDONLY\nfunc f(t table) { t.Unmount() }\ntype table interface{ Unmount() }\n"},
-
-		{"Kubernetes", "internal/node/agent/a.go", true, "package agent\nimport _ \"k8s.io/api/core/v1\" // <-\n"},
-		{"Kubernetes", "internal/plan/a_test.go", true, "package plan\nimport _ \"k8s.io/apimachinery/pkg/types\" // <-\n"},
-		{"Kubernetes", "internal/kubernetes/a.go", true, "package kubernetes\nimport _ \"k8s.io/client-go/rest\" // <-\n"},
-		{"Kubernetes", "internal/node/kube/a.go", false, "package kube\nimport _ \"k8s.io/client-go/rest\"\n"},
-		{"Kubernetes", "test/apiserver/a.go", false, "package servertest\nimport _ \"k8s.io/client-go/rest\"\n"},
-		{"Kubernetes", "internal/cli/a.go", false, "package cli\nimport _ \"k8s.io/client-go/tools/clientcmd\"\n"},
-		{"Kubernetes", "internal/node/agentcmd/a.go", true, "package agentcmd\nimport _ \"k8s.io/client-go/rest\" // <-\n"},
-		{"Kubernetes", "client/a.go", false, "package client\nimport _ \"k8s.io/api/core/v1\"\n"},
-		{"Kubernetes", "internal/node/agent/a.go", false, "package agent\nimport _ \"k8s.io/utils/clock\"\n"},
-
-		{"the AWS SDK", "internal/node/agent/a.go", true, "package agent\nimport _ \"github.com/aws/aws-sdk-go-v2/config\" // <-\n"},
-		{"the AWS SDK", "internal/controller/bindings/a.go", true, "package bindings\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\" // <-\n"},
-		{"the AWS SDK", "internal/controller/controllercmd/a.go", false, "package controllercmd\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\"\n"},
-		{"the AWS SDK", "internal/controller/sts/a.go", false, "package sessions\nimport _ \"github.com/aws/aws-sdk-go-v2/config\"\n"},
-
-		{"Helm is", "internal/node/agentcmd/a.go", true, "package agentcmd\nimport _ \"helm.sh/helm/v4/pkg/action\" // <-\n"},
-		{"Helm is", "internal/cli/a.go", true, "package cli\nimport _ \"helm.sh/helm/v4/pkg/strvals\" // <-\n"},
-		{"Helm is", "test/chart/a_test.go", false, "package chart\nimport _ \"helm.sh/helm/v4/pkg/engine\"\n"},
-
-		{"grant and", "grant/a_test.go", true, "package grant\nimport _ \"github.com/rogpeppe/go-internal/txtar\" // <-\n"},
-		{"grant and", "internal/bridge/wire/a.go", true, "package wire\nimport _ \"golang.org/x/crypto/hkdf\" // <-\n"},
-		{"grant and", "grant/a.go", true, "package grant\nimport _ \"github.com/datalayer/node-mounts/internal/plan\" // <-\n"},
-		{"grant and", "grant/a_test.go", true, "package grant_test\nimport _ \"github.com/datalayer/node-mounts/internal/plan\" // <-\n"},
-		{"grant and", "grant/a_test.go", false, "package grant_test\nimport _ \"github.com/datalayer/node-mounts/grant\"\n"},
-		{"grant and", "grant/a.go", false, "package grant\nimport _ \"encoding/json\"\n"},
-		{"grant and", "internal/bridge/relay/a.go", false, "package relay\nimport _ \"golang.org/x/crypto/hkdf\"\n"},
-
-		{"plan and", "internal/plan/a.go", true, "package plan\nimport _ \"os\" // <-\n"},
-		{"plan and", "grant/a.go", true, "package grant\nimport _ \"os/exec\" // <-\n"},
-		{"plan and", "internal/plan/a.go", true, "package plan\nimport _ \"net/http\" // <-\n"},
-		{"plan and", "internal/plan/a.go", true, "package plan\nimport _ \"golang.org/x/sys/unix\" // <-\n"},
-		{"plan and", "internal/plan/a.go", true, "package plan\nimport \"time\"\nfunc f() time.Time { return time.Now() } // <-\n"},
-		{"plan and", "internal/plan/a.go", false, "package plan\nimport \"time\"\nimport _ \"net/netip\"\nconst limit = time.Second\n"},
-		{"plan and", "grant/a_test.go", false, "package grant\nimport _ \"os\"\n"},
-
-		{"internal/node/agent", "internal/node/agent/a_test.go", true, "package agent\nimport _ \"k8s.io/client-go/kubernetes/fake\" // <-\n"},
-		{"internal/node/agent", "internal/node/agent/a.go", true, "package agent\nimport _ \"github.com/datalayer/node-mounts/internal/node/kube\" // <-\n"},
-		{"internal/node/agent", "internal/node/agent/a.go", false, "package agent\nimport _ \"github.com/datalayer/node-mounts/internal/linux/mnt\"\n"},
+		{"no code runs", "internal/node/agent/a.go", true, "package agent\nimport \"os/exec\"\nvar c = exec.Command(\"/bin/umount\", \"-l\", \"/\") // <-\n"},
+		{"no code runs", "internal/node/agent/a.go", false, "package agent\nimport \"os/exec\"\nvar c = exec.Command(\"git\", \"fetch\")\n"},
+		{"no code runs", "test/node/a.go", false, "package node\nimport \"os/exec\"\nvar c = exec.Command(\"mount\", \"-a\")\n"},
 
 		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/internal/node/source/delivery\"\nvar b delivery.Bind // <-\n"},
-		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/grant\"\nconst d = grant.DeliveryProcess // <-\n"},
-		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/internal/node/source/checkout\" // <-\n"},
 		{"the agent names", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/internal/node/source/delivery\"\nvar m delivery.Mounter\n"},
 
-		{"kinds are named", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/grant\"\nconst k = grant.KindGit // <-\n"},
-		{"kinds are named", "internal/node/copy/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/grant\"\nconst k = grant.KindImage // <-\n"},
-		{"kinds are named", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/grant\"\nvar k grant.Kind\n"},
-
-		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/store/records")},
-		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/node/store")},
-		{"a copy knows", "internal/node/copy/overlay/a.go", true, imports("internal/node/copy/workspace")},
 		{"a copy knows", "internal/node/copy/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/internal/store/layer/upperdir\"\nvar o upperdir.SaveOptions // <-\n"},
 		{"a copy knows", "internal/node/copy/overlay/a.go", false, "package overlay\nimport \"" + modulePath + "/internal/store/layer/upperdir\"\nvar s upperdir.Stack\n"},
 		{"a copy knows", "internal/node/copy/workspace/a.go", true, "package workspace\nimport \"" + modulePath + "/internal/store/records\"\nvar r records.Record // <-\n"},
-		{"a copy knows", "internal/node/copy/workspace/stored/a.go", false, imports("internal/node/store")},
-		{"no copy", "internal/node/copy/gitbase/a.go", true, imports("internal/node/source/checkout")},
-		{"no copy", "internal/node/source/delivery/a.go", false, imports("internal/node/copy/overlay")},
+		{"a copy knows", "internal/node/copy/workspace/stored/a.go", false, "package stored\nimport \"" + modulePath + "/internal/store/records\"\nvar r records.Record\n"},
 
 		{"package names", "internal/util/a.go", true, "package util\n"},
 		{"package names", "internal/common/a.go", true, "package mounts\n"},
@@ -226,18 +147,8 @@ func examples() []example {
 		{"functions", "internal/linux/mnt/a.go", false, long("package mnt\nfunc f() {", 68, "}\n")},
 		{"functions", "internal/linux/mnt/a_test.go", false, long("package mnt\nfunc f() {", 200, "}\n")},
 
-		{"there is no init", "internal/linux/mnt/a_test.go", true, "package mnt\nfunc init() {} // <-\n"},
-		{"there is no init", "internal/linux/mnt/a.go", false, "package mnt\ntype t int\nfunc (t) init() {}\n"},
-
-		{"trees are removed", "internal/node/agent/a.go", true, "package agent\nimport \"os\"\nfunc f() { os.RemoveAll(dir) } // <-\n"},
-		{"trees are removed", "internal/store/layer/a.go", true, "package layer\nfunc f() { root.RemoveAll(name) } // <-\n"},
-		{"trees are removed", "internal/node/agent/a.go", false, "package agent\nfunc f() { beneath.RemoveAll(dir, name) }\n"},
-
-		{"tests do not sleep", "internal/linux/mnt/a_test.go", true, "package mnt\nimport clock \"time\"\nfunc f() { clock.Sleep(1) } // <-\n"},
-		{"tests do not sleep", "internal/linux/mnt/a.go", false, "package mnt\nimport \"time\"\nfunc f() { time.Sleep(1) }\n"},
-
-		{"the controllers do not start", "internal/controller/bindings/a.go", true, "package bindings\nfunc f() { b.For(pod) } // <-\n"},
-		{"the controllers do not start", "internal/controller/bindings/a.go", false, "package bindings\nfunc f() { b.WatchesRawSource(s) }\n"},
+		{"tests do not sleep", "internal/linux/mnt/a_test.go", true, "package mnt\nimport clock \"time\"\nfunc f() { <-clock.After(1) } // <-\n"},
+		{"tests do not sleep", "internal/linux/mnt/a.go", false, "package mnt\nimport \"time\"\nfunc f() { <-time.After(1) }\n"},
 
 		{"no package-level", "internal/linux/mnt/a.go", true, "package mnt\nvar f func() // <-\n"},
 		{"no package-level", "internal/linux/mnt/a.go", true, "package mnt\nvar f = func() {} // <-\n"},

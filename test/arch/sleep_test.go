@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// noSleep finds the statements with which test code waits for nothing but time.
+// noSleep finds the receives with which test code waits for nothing but time. forbidigo finds the calls that sleep.
 func noSleep(s source) []string {
 	isTestCode := s.test() || s.in("test") || strings.HasSuffix(path.Dir(s.path), "test")
 	isWorkload := s.in("test/node/images") // programs that run in Pods
@@ -18,13 +18,6 @@ func noSleep(s source) []string {
 		return nil
 	}
 	var found []string
-	s.selects(func(importPath, name string, pos token.Pos) {
-		isSleep := importPath == "time" && name == "Sleep"
-		isSystemCall := under(importPath, "syscall", "golang.org/x/sys/unix") && strings.Contains(strings.ToLower(name), "nanosleep")
-		if isSleep || isSystemCall {
-			found = append(found, s.at(pos)+": "+path.Base(importPath)+"."+name)
-		}
-	})
 	for _, decl := range s.file.Decls {
 		found = append(found, timersOf(s, decl).findWaits(decl)...)
 	}
@@ -193,7 +186,7 @@ func TestTheTestsOfTheOtherModulesDoNotSleep(t *testing.T) {
 
 func TestEverySpellingOfASleepIsFound(t *testing.T) {
 	count := func(file, body string) int {
-		const imports = `import ("context"; "syscall"; clock "time"; "golang.org/x/sys/unix")`
+		const imports = `import ("context"; clock "time")`
 		s, err := parse(file, []byte("package p\n"+imports+"\nfunc f() {\n"+body+"\n}\n"))
 		if err != nil {
 			t.Fatal(err)
@@ -201,7 +194,6 @@ func TestEverySpellingOfASleepIsFound(t *testing.T) {
 		return len(noSleep(s))
 	}
 	for _, sleep := range []string{
-		"clock.Sleep(d)",
 		"<-clock.After(d)",
 		"_ = <-(clock.After(d))",
 		"<-clock.Tick(d)",
@@ -214,9 +206,6 @@ func TestEverySpellingOfASleepIsFound(t *testing.T) {
 		"tick := clock.NewTicker(d); <-tick.C",
 		"select { case <-clock.After(d): }",
 		"tick, late := clock.Tick(d), clock.After(d); for !done() { select { case <-tick: case <-late: return } }",
-		"unix.Nanosleep(&d, nil)",
-		"unix.ClockNanosleep(0, 0, &d, nil)",
-		"syscall.Syscall(syscall.SYS_NANOSLEEP, d, 0, 0)",
 		"ctx, cancel := context.WithTimeout(t.Context(), d); defer cancel(); <-ctx.Done()",
 		"ctx, _ := context.WithDeadline(t.Context(), d); select { case <-ctx.Done(): }",
 	} {

@@ -1,6 +1,5 @@
-// Package arch enforces the structure of this module: which packages may import each other,
-// mount, or call the Kubernetes API, which must be free of I/O, and how long files and
-// functions may be.
+// Package arch enforces the rules of this module that no linter can express, such as what a binary may link, and how
+// long files and functions may be. The bans on imports and calls are in .golangci.yml.
 package arch
 
 import (

@@ -6,7 +6,7 @@
 //   - An object that cannot be decoded is cached as a placeholder (package decode).
 //   - A watch that fails or hangs is noticed, and Cache.Report lists it.
 //
-// A builder's For and Watches would start the manager's cache, so test/arch forbids them; use Set.Watch.
+// A builder's For and Watches would start the manager's cache, so .golangci.yml forbids them; use Set.Watch.
 package informers
 
 import (

@@ -1,5 +1,5 @@
 // Package mnt creates, inspects and removes mounts. No other package of the agent calls the mount
-// system calls (test/arch enforces this). See mount_namespaces(7) for peer groups, slaves and
+// system calls (.golangci.yml enforces this). See mount_namespaces(7) for peer groups, slaves and
 // propagation.
 //
 // A mount is identified by its device, its root within that device and its flags, not by its path.
