@@ -25,8 +25,8 @@ type oldNode struct {
 	fixture fixture
 }
 
-func nodeStories() map[string]func(*oldNode) {
-	return map[string]func(*oldNode){
+func nodeStories(facts fixtureFacts) map[string]func(*oldNode) {
+	stories := map[string]func(*oldNode){
 		"a restarted agent saves what an ended Pod has left": func(o *oldNode) {
 			o.installDisk(nil)
 			o.mountCopies()
@@ -48,12 +48,18 @@ func nodeStories() map[string]func(*oldNode) {
 			o.installDisk(p)
 			o.podContinues(p)
 		},
+		"a copy is rewound and forked":           copyIsRewoundAndForked,
 		"a newer journal costs no copy":          newerJournalCostsNoCopy,
 		"a newer copy is refused and kept":       newerCopyIsKept,
 		"a newer copy keeps its mounts":          newerCopyKeepsItsMounts,
 		"a damaged record costs no unsaved work": damagedRecordCostsNoUnsavedWork,
 		"a copy outlasts a newer store's head":   copyOutlastsNewerHead,
 	}
+	if facts.ReleasedGrant != "" {
+		stories["a Pod continues with kept images"] = func(o *oldNode) { o.releasedWorkspacesContinue() }
+		stories["a Pod continues with cached packs"] = func(o *oldNode) { o.releasedWorkspacesContinue("cow/saved/*/kept.json") }
+	}
+	return stories
 }
 
 // installDisk leaves the node as after a reboot. The API server chooses a Pod's UID, and the node is in a temporary
@@ -79,17 +85,8 @@ func (o *oldNode) installDisk(p *pod) {
 	f.Bases = bases
 }
 
-func (o *oldNode) glob(patterns ...string) (paths []string) {
-	for _, pattern := range patterns {
-		found, err := filepath.Glob(filepath.Join(o.n.Root, pattern))
-		must(o.t, err)
-		paths = append(paths, found...)
-	}
-	return paths
-}
-
 func (o *oldNode) replaceInRecords(oldAndNew ...string) {
-	for _, path := range o.glob("journal/*.json", "cow/copies/*/copy.json") {
+	for _, path := range o.glob("journal/*.json", "cow/copies/*/copy.json", "cow/saved/*/kept.json") {
 		text, err := os.ReadFile(path)
 		must(o.t, err)
 		must(o.t, os.WriteFile(path, []byte(strings.NewReplacer(oldAndNew...).Replace(string(text))), 0o600))
@@ -196,11 +193,8 @@ func (o *oldNode) mustHaveSaved() {
 		mustKeepFields(o.t, target, old, readRawHead(o.t, o.storeDir(id)), "number", "time", "used_at", "pruned")
 	}
 	await.Until(o.t, "the old copies and the Pod to go", func() bool { return len(o.glob("cow/copies/*", "journal/*.json", "pods/*")) == 0 })
-	o.n.agent.Kill()
 
-	other := &oldNode{newReleaseWorld(o.t, o.n.c, o.api, nodeNamespace, o.n.kubeconfig), o.fixture}
-	other.generation = releaseGeneration
-	shell(o.t, o.store, `cp -a . "$1"`, other.store)
+	other := o.replaceNode()
 	p := other.runPod("copy")
 	other.runAgent()
 	other.awaitTargets(p, "fork", "w")
@@ -208,6 +202,15 @@ func (o *oldNode) mustHaveSaved() {
 		o.t.Errorf("a new copy has no version: %v", record)
 	}
 	p.delete()
+}
+
+// replaceNode kills the agent, and returns a node that has nothing but the store.
+func (o *oldNode) replaceNode() *oldNode {
+	o.n.agent.Kill()
+	other := &oldNode{newReleaseWorld(o.t, o.n.c, o.api, nodeNamespace, o.n.kubeconfig), o.fixture}
+	other.generation = releaseGeneration
+	shell(o.t, o.store, `cp -a . "$1"`, other.store)
+	return other
 }
 
 // rewriteRecords edits JSON files of the node, and returns a function that undoes that.

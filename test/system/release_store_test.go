@@ -13,7 +13,6 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -43,14 +42,18 @@ func storeIsAdopted(r *releaseWorld, f fixture) {
 	s.recoveredChangesAreWhole(s.mountWhole("lost"))
 	s.run(0, "Purged", "store", "list", f.dir+"/store") // not in s.store, where the tombstone expires
 
+	if f.SetAside != "" {
+		s.setAsideDirectoryCanBeChosen()
+	}
+
 	retained := s.mountWhole("deleted")
 	retained.end()
 	s.run(0, "", "store", "check", s.store)
 	s.newerFormatIsLeftAlone(retained)
 }
 
-// adopt follows "Restore the objects with Velero or GitOps" in docs/reference/recovery.md. The manifests lack their pins,
-// so only the store keeps those checkpoints.
+// adopt follows "Restore the objects with Velero or GitOps" in docs/reference/recovery.md. The manifests lack their pins
+// and what was set aside, so only the store has those.
 func (s oldStore) adopt() {
 	ctx := s.t.Context()
 	shell(s.t, s.fixture.dir, `cp -a store/. "$1"`, s.store)
@@ -65,12 +68,15 @@ func (s oldStore) adopt() {
 	existing := slices.DeleteFunc(slices.Clone(s.fixture.Workspaces), func(w v1alpha1.Workspace) bool { return w.DeletionTimestamp != nil })
 	for _, old := range existing {
 		old.Spec.Pins = nil
+		delete(old.Annotations, v1alpha1.SetAsideAnnotation)
 		must(s.t, s.api.Create(ctx, &v1alpha1.Workspace{ObjectMeta: restored(old.ObjectMeta), Spec: old.Spec}))
 	}
 	await.Until(s.t, "a RetainedData for each directory", func() bool {
 		var list v1alpha1.RetainedDataList
 		must(s.t, s.api.List(ctx, &list))
-		return len(list.Items) == len(s.fixture.Workspaces)+len(s.fixture.Snapshots)
+		isSetAside := func(r v1alpha1.RetainedData) bool { return r.Data.SetAside }
+		hasSetAside := s.fixture.SetAside == "" || slices.ContainsFunc(list.Items, isSetAside)
+		return hasSetAside && len(slices.DeleteFunc(list.Items, isSetAside)) == len(s.fixture.Workspaces)+len(s.fixture.Snapshots)
 	})
 	s.run(0, "", "retained", "allow", storeNamespace, "--stopped-cluster", s.fixture.Cluster, "--kubeconfig", s.n.c.server.Kubeconfig(s.t, "controller"))
 
@@ -83,15 +89,6 @@ func (s oldStore) adopt() {
 		})
 		mustKeepFields(s.t, old.Name, s.oldHead(old.Name), readRawHead(s.t, s.storeDir(old.Status.StoreID)),
 			"number", "time", "assigned_at", "uid", "namespace_uid", "cluster")
-	}
-}
-
-func (s oldStore) run(status int, want string, args ...string) {
-	s.t.Helper()
-	var out strings.Builder
-	got := cli.Run(s.t.Context(), cli.Invocation{Args: append([]string{"node-mounts"}, args...), Out: &out, Err: &out})
-	if got != status || !strings.Contains(out.String(), want) {
-		s.t.Fatalf("%q exits with %d; want %d and %q:\n%s", args, got, status, want, &out)
 	}
 }
 
@@ -135,6 +132,18 @@ func (s oldStore) recoveredChangesAreWhole(w *workspaceWorld) {
 	must(s.t, s.api.Create(s.t.Context(), snapshot))
 	w.bind(v1alpha1.Mount{Target: "recovered", Snapshot: &v1alpha1.SnapshotSource{Name: snapshot.Name}})
 	s.fixture.mustShow(s.t, filepath.Join(w.VolumePath(), "recovered"), w.workspace.Name+"/recovered")
+	w.end()
+}
+
+func (s oldStore) setAsideDirectoryCanBeChosen() {
+	chosen := s.mountWhole("twice")
+	chosen.end()
+	must(s.t, s.api.Delete(s.t.Context(), chosen.binding))
+	s.choose(s.fixture.SetAside)
+	w := s.mount("twice", v1alpha1.WorkspaceTemplate{})
+	s.fixture.mustShow(s.t, w.workdir(), "twice/set aside")
+	w.write("w/today")
+	w.save()
 	w.end()
 }
 
@@ -204,6 +213,7 @@ func (s oldStore) newerFormatIsLeftAlone(w *workspaceWorld) {
 	var retained v1alpha1.RetainedDataList
 	await.Until(s.t, "its RetainedData", func() bool {
 		must(s.t, s.api.List(ctx, &retained))
+		retained.Items = slices.DeleteFunc(retained.Items, func(r v1alpha1.RetainedData) bool { return r.Data.SetAside })
 		return len(retained.Items) == 1 && retained.Items[0].Data.Reason == v1alpha1.RetainedUnreadable
 	})
 	requestPurge(&retained.Items[0])

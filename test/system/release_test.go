@@ -38,7 +38,7 @@ func TestWhatEachReleaseHasStoredOpensWhole(t *testing.T) {
 				storeIsAdopted(r, unpackFixture(t, store))
 			})
 			kubeconfig := c.namespace(t, nodeNamespace, agentRules())
-			for name, story := range nodeStories() {
+			for name, story := range nodeStories(unpackFixture(t, release+"/node.tar.zst").fixtureFacts) {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()
 					story(&oldNode{newReleaseWorld(t, c, api, nodeNamespace, kubeconfig), unpackFixture(t, release+"/node.tar.zst")})

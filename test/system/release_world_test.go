@@ -19,6 +19,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
@@ -104,6 +105,32 @@ func (r *releaseWorld) killAll() {
 	r.n.agent.Kill()
 }
 
+// glob returns the files of the agent that match.
+func (r *releaseWorld) glob(patterns ...string) (paths []string) {
+	for _, pattern := range patterns {
+		found, err := filepath.Glob(filepath.Join(r.n.Root, pattern))
+		must(r.t, err)
+		paths = append(paths, found...)
+	}
+	return paths
+}
+
+// run runs the CLI.
+func (r *releaseWorld) run(status int, want string, args ...string) {
+	r.t.Helper()
+	var out strings.Builder
+	got := cli.Run(r.t.Context(), cli.Invocation{Args: append([]string{"node-mounts"}, args...), Out: &out, Err: &out})
+	if got != status || !strings.Contains(out.String(), want) {
+		r.t.Fatalf("%q exits with %d; want %d and %q:\n%s", args, got, status, want, &out)
+	}
+}
+
+// choose lets a workspace continue with one of its two directories.
+func (r *releaseWorld) choose(id string) {
+	r.t.Helper()
+	r.run(0, "continues with", "retained", "choose", id, "-n", r.n.namespace, "--kubeconfig", r.n.c.server.Kubeconfig(r.t, "controller"))
+}
+
 // mount mounts a workspace at "w" in a new Pod.
 func (r *releaseWorld) mount(workspace string, template v1alpha1.WorkspaceTemplate) *workspaceWorld {
 	r.t.Helper()
@@ -146,10 +173,14 @@ type fixtureFacts struct {
 	Cluster    string                   `json:",omitempty"`
 	Workspaces []v1alpha1.Workspace     `json:",omitempty"`
 	Snapshots  []v1alpha1.MountSnapshot `json:",omitempty"`
+	// SetAside is the ID of the other directory of the workspace "twice". c6b5ad0b has none.
+	SetAside string `json:",omitempty"`
 
 	// A node has these. Grant is the Pod's annotation, and Bases has the directory that each copy had mounted as its base.
 	NodeDir, BootID, PodName, PodUID, Grant string            `json:",omitempty"`
 	Bases                                   map[string]string `json:",omitempty"`
+	// ReleasedGrant is that of an ended Pod whose workspaces the node has cached. c6b5ad0b has none.
+	ReleasedGrant string `json:",omitempty"`
 }
 
 // listFiles returns a line for each file beneath dir, with all that a save must keep of it.

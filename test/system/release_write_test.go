@@ -11,6 +11,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/sys/unix"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -44,10 +45,19 @@ type fixtureWriter struct {
 	facts fixtureFacts
 }
 
+// mount turns periodic saves off, because each checkpoint needs a listing.
+func (f *fixtureWriter) mount(workspace string, template v1alpha1.WorkspaceTemplate) *workspaceWorld {
+	template.SaveIntervalSeconds = 3600
+	return f.releaseWorld.mount(workspace, template)
+}
+
 // editBase leaves a whiteout, an opaque directory, a redirect, a commit and an uncommitted change.
 const editBase = `mv docs/old moved; rm -r replaced lib/b; mkdir replaced; echo new >replaced/b
 	git='git -c user.name=Ada -c user.email=ada@example.org'
 	SUDO_UID=$(stat -c %u .) $git commit -qam unpushed; echo uncommitted >>README`
+
+// writeDatabase leaves what a fork and a copy of a snapshot copy up: a file with SQLite's header, and hard links.
+const writeDatabase = `printf 'SQLite format 3\0' >state; truncate -s 8192 state; echo linked >link-a; ln link-a link-b`
 
 func (f *fixtureWriter) writeAwkwardFiles(dir string) {
 	shell(f.t, dir, `mkdir -p odd/empty odd/many; cd odd; echo linked >first; ln first second; ln first ../z; chown 1234:5678 first
@@ -113,19 +123,24 @@ func (f *fixtureWriter) writeStore(archive string) {
 	f.keep(app)
 
 	f.writeAwkwardFiles(app.workdir())
+	shell(f.t, app.workdir(), writeDatabase)
 	awkward := f.keep(app)
 	snapshot := f.takeSnapshot(app)
 	f.facts.Listings[snapshot.Name] = listFiles(f.t, app.workdir())
 	f.writeForks(app, awkward)
 	app.rewind(v1alpha1.RewindRequest{Checkpoint: first})
 	f.keep(app)
+	f.writeAutomatic(app)
 	app.write("w/after")
 	f.keep(app)
 	app.end()
 	f.writeThinned(snapshot)
 	retained := f.writeRetained()
-	f.writeTombstone()
+	purged := f.mount("purged", v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")})
+	purged.end()
+	f.purge(purged)
 	f.writeTakeover()
+	f.writeSetAside()
 
 	var workspaces v1alpha1.WorkspaceList
 	must(f.t, f.api.List(f.t.Context(), &workspaces, client.InNamespace(f.n.namespace)))
@@ -135,6 +150,20 @@ func (f *fixtureWriter) writeStore(archive string) {
 	f.facts.Workspaces = append(workspaces.Items, retained)
 	f.killAll()
 	f.pack(archive)
+}
+
+// writeAutomatic waits for one periodic save.
+func (f *fixtureWriter) writeAutomatic(w *workspaceWorld) {
+	w.write("w/automatic")
+	w.patch(w.workspace, `{"spec": {"saveIntervalSeconds": 5}}`)
+	var newest map[string]any
+	await.Until(f.t, "a periodic save", func() bool {
+		checkpoints := readRawHead(f.t, f.storeDir(w.workspace.Status.StoreID))["checkpoints"].([]any)
+		newest = checkpoints[len(checkpoints)-1].(map[string]any)
+		return newest["automatic"] == true
+	})
+	f.facts.Listings[fmt.Sprint(w.workspace.Name, "/", newest["number"])] = listFiles(f.t, w.workdir())
+	w.patch(w.workspace, `{"spec": {"saveIntervalSeconds": 3600}}`)
 }
 
 // writeForks writes a fork, a fork of that, and the promotion of the first.
@@ -180,10 +209,34 @@ func (f *fixtureWriter) writeRetained() v1alpha1.Workspace {
 	return *w.workspace
 }
 
-// writeTombstone purges a workspace.
-func (f *fixtureWriter) writeTombstone() {
-	w := f.mount("purged", v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")})
-	w.end()
+// writeSetAside restores the backup of a workspace after its name was used again, and chooses the newer directory.
+func (f *fixtureWriter) writeSetAside() {
+	template := v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")}
+	older := f.mount("twice", template)
+	older.write("w/older")
+	older.save()
+	f.facts.SetAside, f.facts.Listings["twice/set aside"] = older.workspace.Status.StoreID, listFiles(f.t, older.workdir())
+	older.end()
+	dir, backup := f.storeDir(f.facts.SetAside), f.t.TempDir()
+	shell(f.t, dir, `cp -a . "$1"`, backup)
+	f.purge(older)
+
+	newer := f.mount("twice", template)
+	newer.write("w/newer")
+	f.keep(newer)
+	newer.end()
+	f.killAll()
+	shell(f.t, backup, `rm -rf "$1"; cp -a . "$1"`, dir)
+	f.runAll()
+	newer.awaitStatus("the duplicate", func(s v1alpha1.WorkspaceStatus) bool {
+		return meta.IsStatusConditionTrue(s.Conditions, v1alpha1.ConditionDuplicateData)
+	})
+	f.choose(newer.workspace.Status.StoreID)
+	await.Until(f.t, "the choice", func() bool { return readRawHead(f.t, dir)["set_aside"] == true })
+}
+
+// purge leaves a tombstone of a workspace whose Pod has ended.
+func (f *fixtureWriter) purge(w *workspaceWorld) {
 	id := w.workspace.Status.StoreID
 	must(f.t, f.api.Delete(f.t.Context(), w.binding))
 	w.patch(w.workspace, fmt.Sprintf(`{"metadata": {"annotations": {%q: %q}}}`, v1alpha1.PurgeAnnotation, w.workspace.UID))
@@ -235,15 +288,43 @@ func (f *fixtureWriter) writeTakeover() {
 	w.awaitStatus("the recovered changes", func(s v1alpha1.WorkspaceStatus) bool { return len(s.Recovered) == 1 })
 }
 
+// writeCaches ends a Pod with a workspace and a fork, whose images and packs the node keeps.
+func (f *fixtureWriter) writeCaches() {
+	w := f.mount("released", v1alpha1.WorkspaceTemplate{Size: quantity("16Mi")})
+	f.writeAwkwardFiles(w.workdir())
+	shell(f.t, w.workdir(), writeDatabase)
+	w.bindFork("released-fork", w.checkpoint())
+	for _, target := range []string{"w", "fork"} {
+		dir := filepath.Join(w.VolumePath(), target)
+		shell(f.t, dir, `rm -r odd/many; echo "$1" >>link-a`, target)
+		f.facts.Listings["released/"+target] = listFiles(f.t, dir)
+	}
+	f.facts.ReleasedGrant = w.grantAnnotation()
+	w.end()
+	await.Until(f.t, "the kept images", func() bool { return len(f.glob("cow/saved/*/kept.json")) == 2 && len(f.glob("cow/copies/*")) == 0 })
+}
+
+// bindFork mounts a new fork of the Pod's workspace at "fork".
+func (w *workspaceWorld) bindFork(name string, checkpoint int64) {
+	w.bind(v1alpha1.Mount{Target: "fork", Workspace: &v1alpha1.WorkspaceSource{Name: name, Template: ptr.To(forkOf(w, checkpoint))}})
+}
+
+func (w *workspaceWorld) grantAnnotation() string {
+	now, err := w.get()
+	must(w.t, err)
+	return now.Annotations[w.n.c.names.Mounts]
+}
+
 // writeNode kills an agent whose Pod has unsaved work in a workspace and in a fork, and changes in a copy of a snapshot.
 func (f *fixtureWriter) writeNode(archive string) {
 	f.generation, f.n.boot = releaseGeneration, "the fixture's boot"
 	f.runAll()
+	f.writeCaches()
 	w := f.mountRepository()
-	shell(f.t, w.workdir(), editBase+"; echo saved >saved; echo before >same-size")
+	shell(f.t, w.workdir(), editBase+"; echo saved >saved; echo before >same-size; "+writeDatabase)
 	saved := w.checkpoint()
 	f.pin(w, saved)
-	w.bind(v1alpha1.Mount{Target: "fork", Workspace: &v1alpha1.WorkspaceSource{Name: "attempt", Template: ptr.To(forkOf(w, saved))}})
+	w.bindFork("attempt", saved)
 	w.bind(v1alpha1.Mount{
 		Target: "copy", Snapshot: &v1alpha1.SnapshotSource{Name: f.takeSnapshot(w).Name}, CopyOnWrite: &v1alpha1.CopyOnWrite{Size: quantity("16Mi")},
 	})
@@ -254,11 +335,14 @@ func (f *fixtureWriter) writeNode(archive string) {
 		f.facts.Listings[target] = listFiles(f.t, dir)
 	}
 	f.killAll()
+	for _, pattern := range []string{"cow/saved/packs/*/*", "cow/pinned/ready/*/copy-up", "cow/copies/*/disk/upper/state"} {
+		if len(f.glob(pattern)) == 0 {
+			f.t.Fatalf("the node has no %s", pattern)
+		}
+	}
 
-	now, err := w.get()
-	must(f.t, err)
 	f.facts.NodeDir, f.facts.BootID = f.n.Dir, f.n.boot
-	f.facts.PodName, f.facts.PodUID, f.facts.Grant = w.name, w.UID, now.Annotations[f.n.c.names.Mounts]
+	f.facts.PodName, f.facts.PodUID, f.facts.Grant = w.name, w.UID, w.grantAnnotation()
 	f.facts.Bases = map[string]string{}
 	mounts, err := f.n.Mounts()
 	must(f.t, err)

@@ -29,7 +29,7 @@ func (d Dir) CreateFork(ctx context.Context, origin Dir) error {
 	object := records.Object{
 		Kind: records.KindWorkspace, Namespace: d.Namespace, Name: d.ref().Name, Temporary: true, Parent: parent, Origin: records.Origin{Fork: from},
 	}
-	if _, err := d.Series().Commit(ctx, records.Record{Object: object, Base: head.Base}); err != nil {
+	if _, err := d.Series().Commit(ctx, records.Record{Object: object, Base: head.Base, Generation: head.Generation}); err != nil {
 		return fmt.Errorf("committing the fork's first record: %w", err)
 	}
 	pin := records.Pin{Checkpoint: parent.Checkpoint, Forks: map[string]string{d.ref().ID: object.Name}}
