@@ -11,6 +11,7 @@ import (
 
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
 
@@ -23,6 +24,8 @@ type sandboxTemplate struct {
 	metav1.PartialObjectMetadata `json:",inline"`
 	Spec                         struct {
 		PodTemplate corev1.PodTemplateSpec `json:"podTemplate"`
+		// agent-sandbox takes only the rules.
+		NetworkPolicy networkingv1.NetworkPolicySpec `json:"networkPolicy"`
 	} `json:"spec"`
 }
 

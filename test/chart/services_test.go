@@ -155,6 +155,7 @@ func TestAServiceThatCannotWorkIsRefused(t *testing.T) {
 		`services.agent.secrets: ["${user}-keys"]`:                  "secrets",
 		"services.agent.repositories: [github.com/acme/*]":          "repositories",
 		inPool("{resources: {requests: {ephemeral-storage: 1Gi}}}"): "lower its reserve",
+		inPool("{networkPolicy: {egress: []}}"):                     "needs the value internet",
 		inPool("{resources: {limits: {ephemeral-storage: 2Gi}}}"):   "lower its reserve",
 		"controller.enabled: false":                                 "needs controller.enabled",
 		"services.default: {}":                                      "default",

@@ -5,6 +5,11 @@
 {{- $sandbox := first $template.spec.containers -}}
 {{- include "node-mounts.patch" (list $sandbox.resources (.pool.resources | default dict)) -}}
 {{- include "node-mounts.patch" (list $template (.pool.podTemplate | default dict)) -}}
+{{- /* The cluster's DNS would list its Services to a sandbox, and has a private address. */ -}}
+{{- if not (or .pool.networkPolicy.clusterDNS $template.spec.dnsPolicy) -}}
+{{- $dns := merge ($template.spec.dnsConfig | default dict) (dict "nameservers" (list "8.8.8.8" "1.1.1.1")) -}}
+{{- include "node-mounts.override" (list $template.spec (dict "dnsPolicy" "None" "dnsConfig" $dns)) -}}
+{{- end -}}
 {{- /* Helm would succeed, and the pool would stay empty. */ -}}
 {{- range $template.spec.containers -}}
 {{- if not .image -}}
@@ -24,6 +29,35 @@
 {{- end -}}
 {{- end -}}
 {{- toYaml $template -}}
+{{- end -}}
+
+{{- /*
+The network rules of a pool's sandboxes. Takes `dict "root" . "pool" POOL`.
+
+agent-sandbox's default leaves ranges open in which EKS and GKE can put Pods. It also allows IPv6, where Pods can have
+public addresses, and for which Azure's policy manager ignores the whole policy.
+*/ -}}
+{{- define "node-mounts.poolNetworkPolicy" -}}
+{{- $values := .pool.networkPolicy -}}
+{{- if not (hasKey $values "internet") -}}
+{{- fail (printf "the networkPolicy of the pool %s needs the value internet: true also allows public addresses, and false allows only your own rules (see docs/reference/services.md#the-network)" .pool.name) -}}
+{{- end -}}
+{{- $router := dict
+  "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" "agent-sandbox-system"))
+  "podSelector" (dict "matchLabels" (dict "app" "sandbox-router"))
+-}}
+{{- $ingress := concat (list (dict "from" (list $router))) ($values.ingress | default list) -}}
+{{- $egress := $values.egress | default list -}}
+{{- if $values.internet -}}
+{{- $ipv4 := (include "node-mounts.externalPeers" .root | fromYamlArray | first).ipBlock -}}
+{{- $private := list "10.0.0.0/8" "100.64.0.0/10" "172.16.0.0/12" "192.168.0.0/16" "198.18.0.0/15" "240.0.0.0/4" -}}
+{{- $_ := set $ipv4 "except" (concat $private $ipv4.except | uniq) -}}
+{{- $egress = prepend $egress (dict "to" (list (dict "ipBlock" $ipv4))) -}}
+{{- end -}}
+{{- if $values.clusterDNS -}}
+{{- $egress = concat $egress (include "node-mounts.dnsEgress" .root | fromYamlArray) -}}
+{{- end -}}
+{{- toYaml (dict "ingress" $ingress "egress" $egress) -}}
 {{- end -}}
 
 {{- /* What all pools share. A warm Pod belongs to no user yet, and already runs sandboxd, the runtime of the SDK. */ -}}

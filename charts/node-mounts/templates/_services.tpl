@@ -21,6 +21,7 @@ removed with null are omitted.
 {{- $size := min (include "node-mounts.bytes" $service.maxSize) 4294967296 -}}
 {{- $pool := dict "name" $poolName "replicas" 3 "runtime" "runc" "root" false "reserve" (mul $size 3) -}}
 {{- include "node-mounts.override" (list $pool $poolValues) -}}
+{{- $_ := set $pool "networkPolicy" ($pool.networkPolicy | default (dict "internet" true)) -}}
 {{- $pools = append $pools $pool -}}
 {{- end -}}
 {{- end -}}

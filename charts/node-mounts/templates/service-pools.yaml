@@ -8,10 +8,8 @@ kind: SandboxTemplate
 metadata:
   {{- toYaml $metadata | nindent 2 }}
 spec:
-  {{- with .networkPolicy }}
   networkPolicy:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+    {{- include "node-mounts.poolNetworkPolicy" (dict "root" $ "pool" $pool) | nindent 4 }}
   podTemplate:
     {{- include "node-mounts.poolTemplate" (dict "root" $ "service" $service "pool" $pool) | nindent 4 }}
 ---
@@ -27,7 +25,7 @@ spec:
   updateStrategy:
     type: Recreate
 ---
-# agent-sandbox's own NetworkPolicy admits only its router, and is deleted with the template. This one outlives the pool,
+# agent-sandbox creates a NetworkPolicy from the template's rules, and deletes it with the template. This one outlives the pool,
 # so that the sandboxes which still run then have no egress, instead of any.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -114,5 +114,8 @@ services:
                   type: object
                   additionalProperties: {type: [string, number, "null"], pattern: '^[0-9]+(\.[0-9]+)?(m|k|M|G|T|Ki|Mi|Gi|Ti)?$', minimum: 0}
                 limits: *amounts
-            networkPolicy: {type: object, additionalProperties: false, properties: {ingress: {type: array}, egress: {type: array}}}
+            networkPolicy:
+              type: object
+              additionalProperties: false
+              properties: {internet: {type: boolean}, clusterDNS: {type: boolean}, ingress: {type: array}, egress: {type: array}}
             podTemplate: {type: object, additionalProperties: false, properties: {metadata: {type: object}, spec: {type: object}}}
