@@ -10,7 +10,7 @@ ARG GO_VERSION=1.26
 FROM --platform=${BUILDPLATFORM:-linux} golang:${GO_VERSION}-bookworm AS sandboxd
 ARG TARGETARCH
 # go install puts a program for another architecture into a subdirectory.
-RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go install -ldflags '-s -w' sigs.k8s.io/agent-sandbox/packages/sandboxd/cmd/sandboxd@v1.0.12 && \
+RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go install -ldflags '-s -w' sigs.k8s.io/agent-sandbox/packages/sandboxd/cmd/sandboxd@v1.0.13 && \
     mv "$(find /go/bin -name sandboxd)" /sandboxd
 
 FROM --platform=${BUILDPLATFORM:-linux} golang:${GO_VERSION}-bookworm AS build

@@ -132,7 +132,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		"\nA runtime may NOT grant itself a mount  warn  -  datalayer-runtimes-sa can patch pods: yes; its token is not in any container that runs user code\n",
 		"\nAgent Secret access matches config  ok  -  can-i get secrets: no; credentials off\n",
 		"\nNo leaked mounts  ok  2 nodes  0 mounts would not unmount\n",
-		"\n31 checks: 22 ok, 1 warn, 0 fail, 8 skip\n",
+		"\n32 checks: 22 ok, 1 warn, 0 fail, 9 skip\n",
 		"\nMounts work on 2 nodes, but review 1 security warning: A runtime may NOT grant itself a mount.\n",
 	} {
 		if !strings.Contains(got.out, part) {

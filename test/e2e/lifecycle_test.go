@@ -81,7 +81,7 @@ type row struct{ Check, Node, Status, Detail, Hint string }
 // isOff reports whether the row is about a feature that the release has disabled.
 func (r row) isOff() bool {
 	isOff := strings.HasSuffix(r.Detail, "is off") || r.Detail == "there is no controller" || strings.HasPrefix(r.Detail, "none: workspaces")
-	return r.Status == "skip" && isOff
+	return r.Status == "skip" && (isOff || r.Check == "agent-sandbox is recent")
 }
 
 // admitsPrivileged is the expected warning: pooled Pods have a privileged init container, so their

@@ -44,7 +44,7 @@ func agentSandboxManifest(t *testing.T) string {
 		documents = append(documents, string(text))
 	}
 	return strings.ReplaceAll(strings.Join(documents, "\n---\n"),
-		"ko://sigs.k8s.io/agent-sandbox/cmd/agent-sandbox-controller", "docker.io/datalayer/agent-sandbox-controller:test")
+		"ko://sigs.k8s.io/agent-sandbox/cmd/agent-sandbox-controller", "docker.io/datalayer/agent-sandbox-controller:v1.0.13")
 }
 
 // agentSandbox runs the controller of that project.

@@ -99,7 +99,7 @@ func testCases() map[string]map[string]testCase {
 		"cluster": clusterCases(), "workloads": workloadCases(), "node": nodeCases(), "reports": reportCases(), "access": accessCases(), "pod": podCases(),
 		"claim": claimCases(), "extra claims": extraClaimCases(), "capacity": capacityCases(),
 		"policies": mountPolicyCases(), "writers": writerCases(), "tenants": tenantCases(), "age": ageCases(), "caches": cacheCases(), "store": storeCases(),
-		"retained": retainedCases(),
+		"retained": retainedCases(), "agent-sandbox": agentSandboxCases(),
 	}
 }
 

@@ -120,6 +120,8 @@ type Facts struct {
 	ImageVolumes Fetched[bool]
 	// Operators are the Deployments named Settings.Operator.
 	Operators Fetched[[]appsv1.Deployment]
+	// AgentSandbox are the Deployments of agent-sandbox's controller.
+	AgentSandbox Fetched[[]appsv1.Deployment]
 	// Pods are the unfinished Pods that have the gateway's label or volume.
 	Pods Fetched[[]corev1.Pod]
 	// AdmissionPolicies are the chart's admission policies that deny requests.

@@ -69,6 +69,7 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	c.gatherRelease(ctx, &f)
 	f.StoreProbes = c.probeStores(ctx, f)
 	f.Operators = list[appsv1.Deployment](ctx, c.API.AppsV1().Deployments, []string{s.OperatorNamespace}, metav1.ListOptions{FieldSelector: "metadata.name=" + s.Operator})
+	f.AgentSandbox = list[appsv1.Deployment](ctx, c.API.AppsV1().Deployments, []string{""}, metav1.ListOptions{FieldSelector: "metadata.name=" + agentSandboxController})
 	f.Pods = list[corev1.Pod](ctx, c.API.CoreV1().Pods, f.checkedNamespaces(), metav1.ListOptions{})
 	f.Pods.Value = slices.DeleteFunc(f.Pods.Value, func(p corev1.Pod) bool { return !f.isGatewayPod(p) })
 	f.AdmissionPolicies = fetched(c.admissionPolicies(ctx))

@@ -38,7 +38,7 @@ func testGather(t *testing.T, api testAPI) {
 	must(t, err)
 	f := verify.Gather(t.Context(), c)
 	rest := map[string]verify.Status{runtimeGrants: verify.Warn, components: verify.Skip, caches: verify.Skip, imageVolumes: verify.Skip, homesApart: verify.Skip, execPerPod: verify.Skip, store: verify.Skip}
-	rest[deletedNamespaces], rest[duplicates] = verify.Skip, verify.Skip
+	rest[deletedNamespaces], rest[duplicates], rest[agentSandbox] = verify.Skip, verify.Skip, verify.Skip
 	expect(t, verify.Evaluate(f), rest)
 	if len(f.Pods.Value) != 1 || f.Pods.Value[0].Name != "sandbox" {
 		t.Errorf("the Pods are %v", stillThere(f.Pods.Value))

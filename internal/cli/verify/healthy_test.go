@@ -53,6 +53,7 @@ func healthy() verify.Facts {
 		Automount:         map[verify.Account]verify.Fetched[*bool]{runtimeAccount: {Value: ptr.To(false)}},
 		Allowed:           map[verify.Permission]verify.Fetched[bool]{},
 	}
+	runsAgentSandbox(":v1.0.13")(&f)
 	for _, verb := range []string{"get", "list", "watch", "patch"} {
 		may(agentAccount, verb, "pods", "", runtimes, true)(&f)
 	}

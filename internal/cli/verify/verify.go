@@ -47,7 +47,7 @@ type Check struct {
 // Checks returns all checks in output order. The CLI, the reference page and the tests use this
 // table.
 func Checks() []Check {
-	return slices.Concat(basicChecks(), accessChecks(), healthChecks(), storeChecks(), tenantChecks(), podSecurityChecks())
+	return slices.Concat(basicChecks(), accessChecks(), healthChecks(), dependencyChecks(), storeChecks(), tenantChecks(), podSecurityChecks())
 }
 
 // basicChecks are the prerequisites for any mount.
@@ -184,11 +184,23 @@ func healthChecks() []Check {
 			Remedy:   "Fix the problem that the agent reports: the kernel needs overlayfs, ext4 and loop devices.",
 			evaluate: checkCopyOnWrite,
 		},
+	}
+}
+
+// dependencyChecks cover the software that optional features need.
+func dependencyChecks() []Check {
+	return []Check{
 		{
 			Name:     "Image volumes supported",
 			Impact:   "The kind image is enabled, but the cluster has no image volumes, so every grant of an image fails.",
 			Remedy:   "Enable the feature gate ImageVolume on the API server and the nodes (Kubernetes 1.31 or newer), or set kinds.image.enabled=false.",
 			evaluate: checkImageVolumes,
+		},
+		{
+			Name:     "agent-sandbox is recent",
+			Impact:   "An upgrade that renews a warm pool can delete a sandbox that was just claimed.",
+			Remedy:   "Upgrade agent-sandbox to " + oldestAgentSandbox + " or newer, before you upgrade Node Mounts or change a pool.",
+			evaluate: checkAgentSandbox,
 		},
 	}
 }
