@@ -116,7 +116,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonAvailable, MountMounted, nil, "The workspace can be mounted, and no Pod has it.", ""},
 		{ReasonNoOtherHome, MountSkipped, nil, "The mount has onlyWithOtherHome, and the Pod has no other home folder.", ""},
 		{ReasonUnmounting, MountUnmounting, nil, "The mount was removed, and the agent has not confirmed the unmount yet.", "Wait; if it lasts, run `node-mounts verify`."},
-		{ReasonWaitingForController, MountPending, nil, "No controller has reported on this version of the object.", "Check that the chart has controller.enabled, and serves this namespace."},
+		{ReasonWaitingForController, MountPending, nil, "No controller has reported on this version of the object.", "Check that the controllers run, and that the chart has controller.enabled and serves this namespace."},
 		{ReasonNoPods, MountPending, nil, "No running Pod that can receive mounts is selected.", "Check the name, and that the Pod runs and was created from a template that is prepared for mounts."},
 		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
 		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the mount starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},

@@ -353,7 +353,7 @@ controller:
   serviceAccount:
     # Annotations of the controller's service account, such as the IAM role that may assume `roles`.
     annotations: {}
-  # Number of replicas, also of the workspace controller. They run on different nodes if there are several, and a standby takes over within about 20 seconds. Set 1 to be able to drain a cluster's only node.
+  # Number of replicas, also of the workspace controller. They run on different nodes if there are several, and a standby takes over within about 35 seconds. Set 1 to be able to drain a cluster's only node.
   # @schema {minimum: 1}
   replicas: 2
   # Priority class, also of the workspace controller.
@@ -372,7 +372,7 @@ controller:
   # @schema resources
   resources:
     requests:
-      cpu: 10m
+      cpu: 100m
       memory: 64Mi
     limits:
       memory: 1Gi

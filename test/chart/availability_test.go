@@ -66,6 +66,10 @@ func TestBothControllersAreHighlyAvailable(t *testing.T) {
 		if *d.Spec.Replicas != 2 || !slices.Contains(spec.Containers[0].Args, "--leader-elect") || spec.PriorityClassName != "system-cluster-critical" {
 			t.Errorf("%s has %d replicas, the priority class %q and the flags %q", name, *d.Spec.Replicas, spec.PriorityClassName, spec.Containers[0].Args)
 		}
+		c := spec.Containers[0]
+		if c.StartupProbe == nil || c.LivenessProbe.TimeoutSeconds < 10 || c.Resources.Requests.Cpu().MilliValue() < 100 {
+			t.Errorf("an overloaded node would restart %s: %+v", name, c)
+		}
 		if budget.Spec.Selector.String() != d.Spec.Selector.String() || budget.Spec.MaxUnavailable.IntValue() != 1 {
 			t.Errorf("%s has the disruption budget %+v", name, budget.Spec)
 		}

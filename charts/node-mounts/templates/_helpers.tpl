@@ -506,6 +506,13 @@ CNI, the `except` of externalPeers overrides that rule, and only a narrower bloc
 {{- toYaml $rules -}}
 {{- end -}}
 
+{{- /* The probes of both controllers. On an overloaded node, a restart only adds the cost of filling the caches again. */ -}}
+{{- define "node-mounts.controllerProbes" -}}
+startupProbe: {httpGet: {path: /healthz, port: health}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 600}
+livenessProbe: {httpGet: {path: /healthz, port: health}, timeoutSeconds: 10, failureThreshold: 12}
+readinessProbe: {httpGet: {path: /readyz, port: health}, timeoutSeconds: 10}
+{{- end -}}
+
 {{- /* NetworkPolicy peers that may reach the health and metrics ports. */ -}}
 {{- define "node-mounts.observers" -}}
 {{- if .Values.networkPolicy.ingressFrom -}}

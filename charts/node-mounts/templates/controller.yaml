@@ -87,14 +87,7 @@ spec:
               containerPort: 9404
             - name: health
               containerPort: 9405
-          livenessProbe:
-            httpGet:
-              path: /healthz
-              port: health
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: health
+          {{- include "node-mounts.controllerProbes" . | nindent 10 }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

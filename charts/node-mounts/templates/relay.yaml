@@ -78,6 +78,8 @@ spec:
             httpGet:
               path: /healthz
               port: metrics
+            timeoutSeconds: 10
+            failureThreshold: 6
           # Not /readyz: a relay that is full must stay in its Service, so that bridges can be revoked.
           readinessProbe:
             tcpSocket:

@@ -96,14 +96,7 @@ spec:
             # Managed control planes often reach only this port and 443.
             - name: exports
               containerPort: 10250
-          livenessProbe:
-            httpGet:
-              path: /healthz
-              port: health
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: health
+          {{- include "node-mounts.controllerProbes" . | nindent 10 }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -74,7 +74,7 @@ func (f Facts) checkCache(d appsv1.Deployment) Result {
 }
 
 // cacheReportOf returns the report in the Lease that a Pod of a Deployment holds. A holder's identity is the name of its
-// Pod, "_" and a random ID. The Lease of an earlier set of namespaces stays behind, with a holder that no longer exists.
+// Pod; older releases add "_" and a random ID. The Lease of an earlier set of namespaces stays behind, with a holder that no longer exists.
 func (f Facts) cacheReportOf(d appsv1.Deployment) (text string, reported bool) {
 	for _, lease := range f.Leases.Value {
 		holder, _, _ := strings.Cut(ptr.Deref(lease.Spec.HolderIdentity, ""), "_")

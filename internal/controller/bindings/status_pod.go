@@ -13,7 +13,11 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-const waitingForAgent = "waiting for the agent of its node"
+// A message stays if the controller stops, so it must not blame only the agent.
+const (
+	orController    = ", or for the controller to read its report"
+	waitingForAgent = "waiting for the agent of its node" + orController
+)
 
 // podResult is the state of one object in one Pod.
 type podResult struct {
@@ -182,7 +186,7 @@ func (r *statusReconciler) describeWait(pod *corev1.Pod, m desiredMount) string 
 	}
 	w := r.cachedWorkspace(pod.Namespace, m.spec.Workspace.Name)
 	if w != nil && w.HasRewindRequest() && w.Status.PodName == pod.Name {
-		return waitingForAgent + " to rewind the workspace"
+		return "waiting for the agent of its node to rewind the workspace" + orController
 	}
 	return waitingForAgent
 }

@@ -166,7 +166,7 @@ func (s *settings) addCommonFlags(cmd *cobra.Command) {
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
 	f.BoolVar(&s.events, "events", true, "emit Events for refused mounts, and for the problems of workspaces")
-	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
+	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active; each needs its own host name")
 	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases: that of --leader-elect, which needs it, and those that freeze a Pod whose constant writes starve a revocation")
 }
 
@@ -227,12 +227,17 @@ func (s settings) newManager(restConfig *rest.Config, log *slog.Logger, lease st
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := ctrl.NewManager(restConfig, ctrl.Options{
+	options := ctrl.Options{
 		Scheme: known, Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
-		LeaderElection: s.leaderElect, LeaderElectionNamespace: s.releaseNamespace, LeaderElectionID: lease, LeaderElectionReleaseOnCancel: true,
 		// The manager's own cache stays empty, so a read that misses package informers fails and starts no watch.
 		Cache: cache.Options{ReaderFailOnMissingInformer: true},
-	})
+	}
+	if s.leaderElect {
+		if err := electLeader(&options, restConfig, s.releaseNamespace, lease); err != nil {
+			return nil, nil, err
+		}
+	}
+	m, err := ctrl.NewManager(restConfig, options)
 	if err != nil {
 		return nil, nil, fmt.Errorf("creating the manager: %w", err)
 	}

@@ -98,6 +98,7 @@ func TestAStaleCache(t *testing.T) {
 		{"a forced revocation is not undone", forcedRevocation},
 		{"a watch that hangs is reported", hangingWatch},
 		{"a revocation that the API server refuses is reported", refusedRevocation},
+		{"a leader that is killed continues with its Lease", restartedLeaderKeepsItsLease},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.test(c.on(t)) })
 	}

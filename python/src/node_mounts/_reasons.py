@@ -180,7 +180,7 @@ STATES = {
 
 REMEDIES = {
     "Unmounting": "Wait; if it lasts, run `node-mounts verify`.",
-    "WaitingForController": "Check that the chart has controller.enabled, and serves this namespace.",
+    "WaitingForController": "Check that the controllers run, and that the chart has controller.enabled and serves this namespace.",
     "NoPods": "Check the name, and that the Pod runs and was created from a template that is prepared for mounts.",
     "InProgress": "Wait longer; if nothing changes, run `node-mounts verify`.",
     "SnapshotNotReady": "Wait; `kubectl get mountsnapshots` shows its progress.",

@@ -1510,14 +1510,9 @@ spec:
               containerPort: 9404
             - name: health
               containerPort: 9405
-          livenessProbe:
-            httpGet:
-              path: /healthz
-              port: health
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: health
+          startupProbe: {httpGet: {path: /healthz, port: health}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 600}
+          livenessProbe: {httpGet: {path: /healthz, port: health}, timeoutSeconds: 10, failureThreshold: 12}
+          readinessProbe: {httpGet: {path: /readyz, port: health}, timeoutSeconds: 10}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -1527,7 +1522,7 @@ spec:
             limits:
               memory: 1Gi
             requests:
-              cpu: 10m
+              cpu: 100m
               memory: 64Mi
 ---
 # Source: node-mounts/templates/workspaces.yaml
@@ -1655,14 +1650,9 @@ spec:
             # Managed control planes often reach only this port and 443.
             - name: exports
               containerPort: 10250
-          livenessProbe:
-            httpGet:
-              path: /healthz
-              port: health
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: health
+          startupProbe: {httpGet: {path: /healthz, port: health}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 600}
+          livenessProbe: {httpGet: {path: /healthz, port: health}, timeoutSeconds: 10, failureThreshold: 12}
+          readinessProbe: {httpGet: {path: /readyz, port: health}, timeoutSeconds: 10}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -1672,7 +1662,7 @@ spec:
             limits:
               memory: 1Gi
             requests:
-              cpu: 10m
+              cpu: 100m
               memory: 64Mi
           volumeMounts:
             - name: shared

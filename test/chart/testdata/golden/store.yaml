@@ -422,7 +422,7 @@ spec:
 #              - --git-checkout-size=2Gi
 #              - --retention=168h
 # ...
-#                cpu: 10m
+#                cpu: 100m
 #                memory: 64Mi
 #            volumeMounts:
 # -            - name: shared
