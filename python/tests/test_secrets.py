@@ -74,6 +74,7 @@ def test_a_name_that_two_users_could_have_stays_with_the_first(service: Client, 
         (KEYS, {"KEY": ["hunter2"]}, "ada"),
         (KEYS, {"KEY": None}, "ada"),
         (KEYS, {"A": "hunter2", "B": bytes(1 << 20)}, "ada"),
+        (KEYS, {f"KEY{i}": "hunter2" for i in range(257)}, "ada"),
     ],
 )
 def test_bad_input_is_refused_without_its_values(service: Client, name: str, data: Any, user: str) -> None:

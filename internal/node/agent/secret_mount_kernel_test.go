@@ -223,6 +223,30 @@ func TestASecretOfAnotherPodOrWithTooManyKeysIsRefused(t *testing.T) {
 	p.MustReport(grant.StateFailed, nil, codes("f", "SECRET_REFUSED", "m", "SECRET_REFUSED"))
 }
 
+func TestARefusedUpdateRemovesTheOldValues(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	many := map[string][]byte{}
+	for i := range 257 {
+		many[fmt.Sprint(i)] = nil
+	}
+	p.secrets.Put(p.Pod, "keys", many)
+	p.hasAfterResync()
+	p.MustReport(grant.StateDegraded, []string{"k"}, codes("k", "MOUNT_DEAD"))
+	p.put("a", "2")
+	p.hasAfterResync("a", "2")
+
+	// Other Secrets leave the Pod no memory for the next version.
+	p.secrets.Put(p.Pod, "large", map[string][]byte{"a": make([]byte, 1<<20)})
+	mounts := []grant.Mount{keysMount("k")}
+	for i := range 15 {
+		mounts = append(mounts, grant.Mount{Kind: grant.KindSecret, Source: "large", Target: fmt.Sprint("large", i)})
+	}
+	settle(p.Pod, mounts...)
+	p.put("a", strings.Repeat("3", 1<<20))
+	p.hasAfterResync()
+}
+
 func TestSecretsCannotExhaustTheAgentsMemory(t *testing.T) {
 	t.Parallel()
 	p := newSecretPod(t)

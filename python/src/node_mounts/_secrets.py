@@ -13,6 +13,8 @@ from ._writes import Races
 
 # The API server's limit on all values of a Secret together.
 MAX_BYTES = 1 << 20
+# The most that a node mounts.
+MAX_KEYS = 256
 
 
 class Secrets:
@@ -71,6 +73,9 @@ def _encode(data: Mapping[str, str | bytes]) -> Json:
     remedy = 'Pass a dict of strings or bytes, such as {"API_KEY": key}.'
     if not isinstance(data, Mapping):
         raise invalid_argument("data", f"the data is of the type {type(data).__name__}", remedy=remedy)
+    if len(data) > MAX_KEYS:
+        message = f"there are {len(data)} keys, and at most {MAX_KEYS} can be mounted"
+        raise invalid_argument("data", message, remedy="Split them among several Secrets.")
     values = {}
     for key, value in data.items():
         if not isinstance(key, str) or not re.fullmatch(r"(?!\.$|\.\.)[-._a-zA-Z0-9]{1,253}", key):

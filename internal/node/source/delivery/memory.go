@@ -100,9 +100,9 @@ func (d *Memory) Mount(_ context.Context, g Grant) (Mount, error) {
 	return Mount{Detached: detached, Done: done}, nil
 }
 
-// Probe implements Mounter. It reads the Secret and updates the files. If the Secret is now refused,
-// for example because it was deleted, Probe removes them and the mount is dead. While the API server is
-// unreachable, they stay.
+// Probe implements Mounter. It reads the Secret and updates the files. If the Secret is now refused, for example
+// because it was deleted, or if the new version cannot be written, Probe removes them and the mount is dead: the old
+// values may be keys that their owner has withdrawn. While the API server is unreachable, they stay.
 func (d *Memory) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error {
 	if d.Secrets == nil {
 		return nil // the next reconcile revokes the mount
@@ -124,11 +124,15 @@ func (d *Memory) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error
 			return err
 		}
 		defer dir.Close()
-		if readErr != nil {
-			removeErr := removeKeys(dir)
-			return errors.Join(readErr, removeErr)
+		err = readErr
+		if err == nil {
+			err = d.write(a.Key(), a.Identity, dir, data)
 		}
-		return d.write(a.Key(), a.Identity, dir, data)
+		if err != nil {
+			err = errors.Join(err, removeKeys(dir))
+			d.recordUsage(a.Key(), dir)
+		}
+		return err
 	})
 }
 
@@ -150,11 +154,14 @@ func (d *Memory) write(key string, id plan.Identity, dir *beneath.Dir, data secr
 	}
 	// The old and the new version exist together for a moment.
 	reserve := func() error { return d.reserve(key, usedBytes(dir)+pageBytes(data)) }
-	err := writeKeys(dir, data, id, reserve)
+	defer d.recordUsage(key, dir)
+	return writeKeys(dir, data, id, reserve)
+}
+
+func (d *Memory) recordUsage(key string, dir *beneath.Dir) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.setUsed(key, usedBytes(dir))
-	return err
 }
 
 // reserve records that a mount is about to use size bytes, unless a limit forbids it.
