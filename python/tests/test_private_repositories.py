@@ -29,6 +29,7 @@ from service import SECRETS, install
 
 from node_mounts import Git, GitError, InvalidArgumentError, PolicyDeniedError, Secret, Workspace, expand_name
 from node_mounts._git import resolve
+from node_mounts._git_hosts import allows_host
 
 PAGE = (REPOSITORY / "docs/guides/mount-git.md").read_text()
 TOKEN = "hunter2-%s-'$(x)"
@@ -135,7 +136,7 @@ def granted_token(served: Cluster, agent: Agent, target: str) -> str:
 
 
 def test_the_page_works_and_gives_no_one_another_token(
-    example: Json, served: Cluster, server: GitServer, agent: Agent, repository: Repository
+    example: Json, served: Cluster, server: GitServer, agent: Agent, repository: Repository, certificate: Path
 ) -> None:
     mounts = example["mounts"]
     mounts.set_secret("$(user)-git", {"token": "expired"}, user=ADA)
@@ -165,6 +166,36 @@ def test_the_page_works_and_gives_no_one_another_token(
     ]:
         with pytest.raises(PolicyDeniedError, match=re.escape(field)):
             mounts.mount(agent.pod, mount, user="bob")
+
+    # A token goes to no host that the policy lacks.
+    with GitServer(repository, certificate) as other:
+        for mount in (
+            Git("a", other.url, secret_name="$(user)-git", token=TOKEN),
+            Workspace("b", "new", git=other.url, secret_name="$(user)-git", token=TOKEN),
+        ):
+            with pytest.raises(PolicyDeniedError, match=f"{other.host}, so the token was not sent"):
+                mounts.mount(agent.pod, mount, user=ADA)
+    assert other.authorizations == []
+
+
+@pytest.mark.parametrize(
+    ("pattern", "host", "is_allowed"),
+    [
+        ("**", "evil.example", True),
+        ("https://**", "evil.example", True),
+        ("https://github.com/$(user)/*", "GitHub.com", True),
+        ("https://*.acme.example/**", "git.acme.example", True),
+        ("https://*.acme.example/**", "acme.example.evil.example", False),
+        ("https://github.com/**", "github.com.evil.example", False),
+        ("https://github.com/**", "github.com@evil.example", False),
+        ("https://github.com/**", "githubXcom", False),
+        ("https://$(user)/**", "evil.example", False),
+        ("git@github.com:acme/*", "github.com", False),
+    ],
+)
+def test_a_rule_allows_the_hosts_of_its_pattern(pattern: str, host: str, is_allowed: bool) -> None:
+    assert allows_host({"url": pattern, "secretNames": ["*"]}, f"https://{host}/acme/app") == is_allowed
+    assert not allows_host({"url": pattern}, f"https://{host}/acme/app")
 
 
 def test_a_token_goes_only_to_the_host_of_its_url(

@@ -28,7 +28,8 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: node-mounts-service}
 subjects: {{ toJson $subjects }}
 {{- include "node-mounts.servedRole" (dict "root" $ "name" (print "delegate-" .name) "clusterWide" true "subjects" $subjects "rules" (printf `
-- {apiGroups: [mounts.datalayer.io], resources: [mountpolicies], resourceNames: [%q], verbs: [delegate]}
+# With get, the client checks where a user's Git token may go.
+- {apiGroups: [mounts.datalayer.io], resources: [mountpolicies], resourceNames: [%q], verbs: [delegate, get]}
 # To avoid a node that is being drained.
 - {apiGroups: [""], resources: [nodes], verbs: [get]}
 ` .name)) }}

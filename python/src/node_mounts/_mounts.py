@@ -142,8 +142,8 @@ class Git(_Copyable):
     token: str | None = field(default=None, repr=False)
     """An access token for resolving `ref`.
 
-    The token is sent only to the host of `url`, and is not stored. The node does not receive it, so `secret_name` is
-    required too.
+    The token is sent only to the host of `url`, if the MountPolicy allows Secrets there, and is not stored. The node
+    does not receive it, so `secret_name` is required too.
     """
     username: str | None = None
     """The user name for `token`. Defaults to "x-access-token"."""

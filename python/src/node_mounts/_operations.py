@@ -37,6 +37,7 @@ from ._errors import (
     warn_nothing_deleted,
 )
 from ._export import Export
+from ._git_hosts import check_host
 from ._history import History
 from ._input import deadline_after
 from ._keys import withdraw_unmounted
@@ -239,6 +240,8 @@ class Operations:
     async def _resolve(self, mount: Git) -> Json:
         key = _ref_key(mount)
         if key not in self._resolved:
+            if mount.token is not None:
+                await check_host(self.api, self.policy, mount)
             self._resolved[key] = await self.api.transport.blocking(partial(_git.resolve, mount, self.api.deadline))
         return self._resolved[key]
 
