@@ -39,7 +39,6 @@ const (
 type shareOptions struct {
 	relay    string
 	caFile   string
-	readOnly bool
 	writable bool
 	unsafe   bool // allows changes to protected files
 	sandbox  string
@@ -81,7 +80,6 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 	f.StringVar(&s.relay, "relay", os.Getenv(relayVariable), "address of the relay, https://HOST")
 	f.StringVar(&s.caFile, "relay-ca-file", os.Getenv(relayCAVariable), "PEM file with additional CA certificates for the relay")
 	f.BoolVar(&s.writable, "writable", false, "let the sandbox change the folder, which lets it run code on this computer")
-	f.BoolVar(&s.readOnly, "read-only", true, "share the folder read-only, unless --writable is given")
 	f.BoolVar(&s.unsafe, share.AllowProtectedFlag, false, "let the sandbox change files that Git and editors on this computer execute, such as .git/config and .vscode; needed for git init and git clone")
 	f.StringArrayVar(&s.allowed, share.AllowPathFlag, nil, "let the sandbox change this protected `PATH`, relative to FOLDER and outside .git; may be repeated")
 	f.StringArrayVar(&s.patterns, "exclude", nil, "hide this path, or the paths in FOLDER that match this .gitignore pattern; may be repeated")
@@ -126,7 +124,7 @@ func shareOwner() string {
 }
 
 func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
-	if err := errors.Join(s.checkFlags(), s.chooseMode(cmd)); err != nil {
+	if err := errors.Join(s.checkFlags(), s.checkMode(cmd)); err != nil {
 		return cmdline.Usage(err, "")
 	}
 	debug.SetMemoryLimit(share.MemoryLimit)
@@ -134,7 +132,7 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	if err != nil {
 		return err
 	}
-	folder, err := share.New(dir, s.readOnly)
+	folder, err := share.New(dir, !s.writable)
 	if err != nil {
 		return err
 	}
@@ -146,9 +144,9 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	if err != nil {
 		return err
 	}
-	if !s.readOnly {
+	if s.writable {
 		fmt.Fprintln(cmd.ErrOrStderr(), writableWarning)
-	} else if !cmd.Flags().Changed("read-only") {
+	} else {
 		fmt.Fprintln(cmd.ErrOrStderr(), "The sandbox can only read the folder. To let it write, pass --writable.")
 	}
 	err = s.serve(cmd, relay, folder, bridge)
@@ -182,17 +180,10 @@ func (s *shareOptions) checkFlags() error {
 	return nil
 }
 
-// chooseMode sets s.readOnly. It returns an error if the flags leave in doubt whether the user wants a writable share.
-func (s *shareOptions) chooseMode(cmd *cobra.Command) error {
-	if cmd.Flags().Changed("read-only") {
-		if s.readOnly && s.writable {
-			return errors.New("--read-only cannot be combined with --writable")
-		}
-		return nil
-	}
-	s.readOnly = !s.writable
+// checkMode returns an error if the flags leave in doubt whether the user wants a writable share.
+func (s *shareOptions) checkMode(cmd *cobra.Command) error {
 	for _, flag := range []string{"sandbox-only", share.AllowProtectedFlag, share.AllowPathFlag} {
-		if s.readOnly && cmd.Flags().Changed(flag) {
+		if !s.writable && cmd.Flags().Changed(flag) {
 			return fmt.Errorf("--%s requires --writable", flag)
 		}
 	}
@@ -215,7 +206,7 @@ func (s *shareOptions) configure(cmd *cobra.Command, folder *share.Folder) error
 func (s *shareOptions) createBridge(cmd *cobra.Command, relay admin.Client, dir string) (admin.CreateResponse, error) {
 	lifetime := s.duration + shutdownTimeout
 	request := admin.CreateRequest{Folder: folderName(dir), Owner: shareOwner(), Mode: "rw", Sandbox: s.sandbox, TTLSeconds: int64(lifetime / time.Second)}
-	if s.readOnly {
+	if !s.writable {
 		request.Mode = "ro"
 	}
 	if s.pod.name != "" {

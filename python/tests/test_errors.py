@@ -25,7 +25,7 @@ def test_the_timeout_of_a_command_is_a_timeout_error() -> None:
     original = command_timeout_error(2, "out", "err")
     for error in (original, copy.copy(original), pickle.loads(pickle.dumps(original))):
         assert isinstance(error, CommandTimeoutError)
-        assert all(isinstance(error, kind) for kind in (TimeoutError, RuntimeError, MountError))
+        assert all(isinstance(error, kind) for kind in (TimeoutError, MountError))
         assert (error.reason, error.stdout, error.stderr, error.errno) == ("CommandTimeout", "out", "err", None)
         assert str(error).startswith("CommandTimeout: the command has timed out after 2 seconds\nhint: ")
 

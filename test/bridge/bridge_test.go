@@ -311,7 +311,6 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 		{"node-mounts share " + dir, "admin token", 1, []string{at, token + "-not"}},
 		{"node-mounts share --exclude '[a-' " + dir, "[a-", 2, []string{at, token}},
 		{"node-mounts share --exclude .env,id.key " + dir, "looks like a list", 2, []string{at, token}},
-		{"node-mounts share --read-only --writable " + dir, "cannot be combined", 2, []string{at, token}},
 		{"node-mounts share --sandbox-only .venv " + dir, "--sandbox-only requires --writable", 2, []string{at, token}},
 		{"node-mounts share --exclude-from /dev/null " + dir, "is empty", 2, []string{at, token}},
 		{"node-mounts share --exclude-from none " + dir, "open none", 1, []string{at, token}},

@@ -26,7 +26,7 @@ func mountShare(t *testing.T, share *program) string {
 
 func TestAShareIsReadOnlyUnlessTheUserAsks(t *testing.T) {
 	at := relayAt(t)
-	for flags, want := range map[string]error{"": syscall.EROFS, "--read-only": syscall.EROFS, "--writable": nil, "--read-only=false": nil} {
+	for flags, want := range map[string]error{"": syscall.EROFS, "--writable": nil} {
 		mount := mountShare(t, run(t, "node-mounts share "+flags+" "+t.TempDir(), at, token))
 		if err := os.WriteFile(filepath.Join(mount, "Makefile"), nil, 0o644); !errors.Is(err, want) {
 			t.Errorf("with %q, a write returns %v, want %v", flags, err, want)

@@ -93,7 +93,7 @@ func TestGitChangesTheProtectedPathsThatTheUserAllowsAtAPrompt(t *testing.T) {
 
 func TestOnlyAWritableShareWarnsThatTheSandboxCanRunCode(t *testing.T) {
 	at := relayAt(t)
-	for flags, want := range map[string]int{"--writable": 1, "--writable --allow-protected-files": 1, "": 0, "--read-only": 0} {
+	for flags, want := range map[string]int{"--writable": 1, "--writable --allow-protected-files": 1, "": 0} {
 		start := run(t, "node-mounts share "+flags+" "+t.TempDir(), at, token).until("The folder is shared")
 		warnings := regexp.MustCompile(`(?m)^warning: .*run code on this computer.*--writable.*export.*$`).FindAllString(start, -1)
 		if len(warnings) != want {

@@ -57,8 +57,8 @@ func (c *upgradeWorld) runBusyPod(t *testing.T, on *cowWorld, name, class, works
 	l.dir = filepath.Join(t.TempDir(), "thesis")
 	must(t, os.Mkdir(l.dir, 0o755))
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
-	// The previous CLI may lack --writable. On a busy machine, the relay's restart can outlast the default timeout.
-	l.share(t, pod, "--read-only=false", "--stall-timeout=5m")
+	// On a busy machine, the relay's restart can outlast the default timeout.
+	l.share(t, pod, "--writable", "--stall-timeout=5m")
 	w.in(t, pod, "sh", "-ec", "cd "+inPod+"; echo mine | tee home/file scratch/file")
 
 	p := &busyPod{on: w, folder: l.dir, handles: map[string]program{}, synced: map[string]int{}}

@@ -106,7 +106,7 @@ class PathNotFoundError(MountError, PathError, FileNotFoundError):
     """A sandbox, a checkpoint or a snapshot has no such file or directory."""
 
 
-class CommandTimeoutError(MountError, RuntimeError, TimeoutError):
+class CommandTimeoutError(MountError, TimeoutError):
     """A sandbox's command has exceeded its `timeout`, and was killed."""
 
     stdout: str = ""
