@@ -6,9 +6,9 @@ import secrets
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -32,11 +32,29 @@ CRDS = [
     REPOSITORY / "internal/controller/controllercmd/testdata/sandboxes.yaml",
     REPOSITORY / "python/tests/pools.yaml",
 ]
+# Ephemeral ports begin at 32768 (ip_local_port_range), and Kubernetes' node ports at 30000.
+PORTS = range(20000, 30000)
 
 
-def free_ports(count: int) -> list[int]:
+@pytest.fixture(scope="session")
+def reserve_port() -> Iterator[Callable[[], int]]:
+    """Each call returns a TCP port that no other call returns, in any process, until the session ends.
+
+    As in test/ports, the reservation is a socket that is bound exclusively, only then allows reuse, and never listens.
+    The server must set SO_REUSEADDR, as Go's listeners do.
+    """
+
+    def reserve() -> int:
+        reservation = stack.enter_context(socket.socket())
+        for port in PORTS:
+            with suppress(OSError):
+                reservation.bind(("", port))
+                reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                return port
+        pytest.fail("no port is free")
+
     with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+        yield reserve
 
 
 def write_credentials(directory: Path, port: int) -> None:
@@ -57,10 +75,10 @@ def write_credentials(directory: Path, port: int) -> None:
 
 
 @pytest.fixture(scope="session")
-def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def kubeconfig(tmp_path_factory: pytest.TempPathFactory, reserve_port: Callable[[], int]) -> Iterator[str]:
     assets = asset("kubernetes")
     directory = tmp_path_factory.mktemp("cluster")
-    etcd, peers, port = free_ports(3)
+    etcd, peers, port = (reserve_port() for _ in range(3))
     write_credentials(directory, port)
     commands = {
         "etcd": f"""--unsafe-no-fsync --listen-peer-urls=http://127.0.0.1:{peers}
@@ -147,7 +165,9 @@ def grant_rights(cluster: Cluster) -> None:
 
 
 @pytest.fixture(scope="session")
-def controllers(kubeconfig: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+def controllers(
+    kubeconfig: str, tmp_path_factory: pytest.TempPathFactory, reserve_port: Callable[[], int]
+) -> Iterator[None]:
     cluster = Cluster(kubeconfig, NAMESPACE)
     cluster.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
     grant_rights(cluster)
@@ -158,7 +178,7 @@ def controllers(kubeconfig: str, tmp_path_factory: pytest.TempPathFactory) -> It
     )
     directory = tmp_path_factory.mktemp("controllers")
     cluster.store.mkdir()
-    [port] = free_ports(1)
+    port = reserve_port()
     add_service(cluster, "workspaces", "exports", port)
     exports = f"--exports-service={NAMESPACE}/workspaces --exports-listen=127.0.0.1:{port}"
     with ExitStack() as stack:
