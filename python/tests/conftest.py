@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import secrets
 import socket
 import subprocess
@@ -55,6 +56,14 @@ def reserve_port() -> Iterator[Callable[[], int]]:
 
     with ExitStack() as stack:
         yield reserve
+
+
+@pytest.fixture
+def seed() -> int:
+    """The seed of a test's random choices. It is fixed, so that a change fails only for a fault of its own."""
+    seed = int(os.environ.get("NODE_MOUNTS_SEED") or 1)
+    print(f"NODE_MOUNTS_SEED={seed}")
+    return seed
 
 
 def write_credentials(directory: Path, port: int) -> None:

@@ -12,8 +12,7 @@ from node_mounts import NodeMountsError
 from node_mounts.sandboxes._archive import TOP, check_vacant, pack, unpack
 
 
-def random_archive(seed: int, outside: Path) -> io.BytesIO:
-    rng = random.Random(seed)
+def random_archive(rng: random.Random, outside: Path) -> io.BytesIO:
     archive, parents = io.BytesIO(), [""]
     with tarfile.open(fileobj=archive, mode="w") as tar:
         tar.addfile(tarfile.TarInfo(TOP))
@@ -31,22 +30,23 @@ def random_archive(seed: int, outside: Path) -> io.BytesIO:
     return archive
 
 
-def test_a_download_creates_nothing_outside_and_no_way_there(tmp_path: Path) -> None:
+def test_a_download_creates_nothing_outside_and_no_way_there(tmp_path: Path, seed: int) -> None:
+    rng = random.Random(seed)
     links = omitted = refused = 0
-    for seed in range(300):
-        outside = tmp_path.resolve() / str(seed) / "a/b/c"
+    for case in range(300):
+        outside = tmp_path.resolve() / str(case) / "a/b/c"
         top = outside / "top"
         try:
-            omitted += len(unpack(random_archive(seed, outside), top, 1000))
+            omitted += len(unpack(random_archive(rng, outside), top, 1000))
         except (NodeMountsError, FileExistsError):
             refused += 1
-            assert os.listdir(outside) == [], seed
+            assert os.listdir(outside) == [], case
             continue
-        assert os.listdir(outside) == ["top"], seed
+        assert os.listdir(outside) == ["top"], case
         for directory, directories, files in os.walk(top):
             for path in (Path(directory, name) for name in directories + files):
                 links += path.is_symlink()
-                assert Path(os.path.realpath(path)).is_relative_to(top), seed
+                assert Path(os.path.realpath(path)).is_relative_to(top), case
     assert min(links, omitted, refused) > 50
 
 

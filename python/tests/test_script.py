@@ -15,9 +15,9 @@ def run(command: str) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run(["/bin/sh", "-c", variables.pop(COMMAND_VARIABLE)], env=variables, capture_output=True)
 
 
-@pytest.mark.parametrize("seed", range(10))
-def test_a_long_command_runs_unchanged(seed: int) -> None:
-    generator = random.Random(seed)
+@pytest.mark.parametrize("case", range(10))
+def test_a_long_command_runs_unchanged(seed: int, case: int) -> None:
+    generator = random.Random(f"{seed} {case}")
     text = "".join(generator.choices("a \n\t'\"\\$`;#é😀", k=generator.randrange(50_000, 400_000))) + "\n"
     result = run(f"# comment\n/bin/cat <<'END'\n{text}END\n/usr/bin/env >&2; exit 3")
     assert (result.stdout.decode(), result.returncode) == (text, 3)

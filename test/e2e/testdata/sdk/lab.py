@@ -42,6 +42,14 @@ def cold_pool():
     return name
 
 
+def seed():
+    """Returns the seed of a test's random choices, and prints it. As in test/soak, only the soak draws a new one."""
+    default = secrets.randbits(64) if os.environ.get("NODE_MOUNTS_SOAK") else 1
+    number = int(os.environ.get("NODE_MOUNTS_SEED") or default)
+    print(f"NODE_MOUNTS_SEED={number}")
+    return number
+
+
 def until(condition):
     deadline = time.monotonic() + 180
     while not condition():

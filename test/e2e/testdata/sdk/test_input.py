@@ -9,7 +9,7 @@ import tarfile
 
 import pytest
 from k8s_agent_sandbox.models import PtySize
-from lab import OPTIONS, POOL
+from lab import OPTIONS, POOL, seed
 from node_mounts import CommandTimeoutError, InvalidArgumentError, WaitTimeoutError, WorkspaceWarning
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 from node_mounts.sandboxes._tools import Tool
@@ -35,7 +35,7 @@ class Screen:
 
 
 async def check_input(commands):
-    data = random.Random(1).randbytes(9 << 20)
+    data = random.Random(seed()).randbytes(9 << 20)
     assert (await result(commands.run("sha256sum", stdin=data))).stdout.split()[0] == hashlib.sha256(data).hexdigest()
     text = "é\n" * (1 << 20)  # more than all buffers between the two ends
     copied = await result(commands.run("cat; echo done >&2; exit 3", stdin=text))
@@ -92,7 +92,7 @@ async def check_directories(sandbox, local):
     files, source = sandbox.files, local / "source"
     (source / "empty").mkdir(parents=True)
     (source / "link").symlink_to("large")
-    (source / "large").write_bytes(random.Random(2).randbytes(5 << 20))
+    (source / "large").write_bytes(random.Random(seed()).randbytes(5 << 20))
     for name in ("-n", "a\nb", "é" * 120, os.fsdecode(b"\xff")):
         (source / name).write_text(ascii(name))
     (source / "-n").chmod(0o755)

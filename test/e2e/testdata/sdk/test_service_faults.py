@@ -15,7 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import requests
-from lab import NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, until
+from lab import NAMESPACE, OPTIONS, POOL, User, claims, get, kubectl, seed, until
 from node_mounts import Client
 from service import body_of, IN_ITS_NAMESPACE, call, deploy, replicas
 
@@ -250,6 +250,7 @@ def world():
 
 
 def test_no_turn_is_lost_and_no_command_runs_twice(world):
+    random.seed(seed())  # the threads still draw in another order each time
     deploy(POOL=POOL, IDLE_TIMEOUT=IDLE_TIMEOUT, GIT_URL="")
     users = [User() for _ in range(5)]
     conversations = at_once(lambda user: Conversation(world, user), users * 2)
