@@ -87,8 +87,8 @@ def test_a_mounted_workspace_is_deleted_only_by_force(
     claim = add_sandbox(served, "ada", name=Names("assistants", "ada").to_claim(work.name))
     for retain in (False, True):
         with pytest.raises(MountError, match=f"(?s)WorkspaceInUse: .*{pod}.*force=True"):
-            either.delete_workspace(work.name, retain=retain, user="ada", timeout=5)
-    assert "--force" in cli(served, "delete", "workspace", work.name, "--user=ada", "--timeout=5s").stderr
+            either.delete_workspace(work.name, retain=retain, user="ada")
+    assert "--force" in cli(served, "delete", "workspace", work.name, "--user=ada").stderr
     metadata = served.call("GET", served.path("workspaces", adas(work.name)))["metadata"]
     assert "deletionTimestamp" not in metadata
     assert "mounts.datalayer.io/purge" not in metadata.get("annotations", {})

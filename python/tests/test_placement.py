@@ -19,6 +19,7 @@ from warm_pool import HINT, NODES, READY, WarmPool
 
 from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
+from node_mounts._operations import Operations
 from node_mounts._sync import run_blocking
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient, _opening, _temporary
 
@@ -184,10 +185,19 @@ def test_a_call_tries_only_one_other_node(sandboxes: SandboxClient, warm: WarmPo
 
 
 def test_a_call_after_a_timeout_avoids_the_node(sandboxes: SandboxClient, warm: WarmPool) -> None:
+    async def expiring(call: Operations, binding: Any, *args: Any, wait: Any = Operations.until_mounted) -> Any:
+        """Ends the timeout once the call waits for nothing but the node."""
+        binding = await call._watch(binding, lambda b: b.condition["reason"] == "InProgress")
+        call.api.deadline = 0
+        patch.setattr(_opening.Opening, "_remaining", lambda _: 0)
+        return await wait(call, binding, *args)
+
     asleep(sandboxes, warm)
     warm.hung = {NODES[0]}
-    with pytest.raises(WaitTimeoutError):
-        start(sandboxes, warm, sandbox_ready_timeout=3)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Operations, "until_mounted", expiring)
+        with pytest.raises(WaitTimeoutError, match="InProgress"):
+            start(sandboxes, warm)
     assert warm.hints[1] == NODES[0] != node_of(start(sandboxes, warm), warm)
 
 

@@ -84,7 +84,7 @@ async def test_files_and_commands_raise_pythons_own_errors(Client, ada):
             await do(files.write("docs/", ""))
         await do(files.mkdir("docs/"))
 
-        slow = "sleep 2; test -d docs"
+        slow = "until test -e go; do sleep 0.1; done; test -d docs"
         with hint("use commands.start()"):
             try:
                 await do(sandbox.commands.run(slow, timeout=1))
@@ -92,6 +92,7 @@ async def test_files_and_commands_raise_pythons_own_errors(Client, ada):
                 assert isinstance(error, TimeoutError)
                 raise
         events = (await do(sandbox.commands.start(slow))).events()
+        await do(files.write("go", ""))
         events = [event async for event in events] if Client is AsyncSandboxClient else list(events)
         assert events[-1].exit_code == 0
 

@@ -43,7 +43,7 @@ async def check_input(commands):
     assert (await result(commands.run("echo unread", stdin=data))).stdout == "unread\n"
     assert (await result(commands.run("wc -c", stdin=""))).stdout.strip() == "0"
     with pytest.raises(CommandTimeoutError) as failure:
-        await result(commands.run("cat; sleep 1000", stdin="early", timeout=2))
+        await result(commands.run("cat; sleep 1000", stdin="early", timeout=10))
     assert failure.value.stdout == "early"
     long = await result(commands.run(f"wc -c <<'END'\n{'x' * 500_000}\nEND"))
     assert long.stdout.strip() == "500001"
