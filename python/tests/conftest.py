@@ -208,8 +208,12 @@ def served(kubeconfig: str, controllers: None, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(_operations, "FAILURE_GRACE_PERIOD", 0)
     cluster = Cluster(kubeconfig, NAMESPACE)
     yield cluster
-    for plural in ("mountbindings", "mountsnapshots", "workspaces"):
+    for plural in ("mountbindings", "mountsnapshots"):
         cluster.call("DELETE", cluster.path(plural))
+    # A workspace whose fake agent has stopped keeps its finalizer, and deleting the collection would visit each again.
+    for o in cluster.objects("workspaces"):
+        if "deletionTimestamp" not in o["metadata"]:
+            assert cluster.http("DELETE", cluster.path("workspaces", o["metadata"]["name"])).status in (200, 202, 404)
 
 
 @pytest.fixture
