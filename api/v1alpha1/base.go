@@ -65,6 +65,8 @@ func (s WorkspaceSpec) WithImageDigest(digest string) WorkspaceSpec {
 // first check [WorkspaceTemplate.Continues].
 func (t *WorkspaceTemplate) Relocate(s *WorkspaceSpec) bool {
 	switch {
+	case t.Git != nil && t.Git.Commit == UnresolvedCommit: // the URL is at most spelled differently, and a resume needs no server
+		return false
 	case t.Git != nil && t.Git.URL != s.Git.URL:
 		moved := *s.Git
 		moved.URL = t.Git.URL

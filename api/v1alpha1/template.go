@@ -150,7 +150,7 @@ func (t *WorkspaceTemplate) continuesImage(existing *ImageSource) bool {
 
 func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
 	sameCommit := t.Git.Commit == s.Git.Commit
-	if t.Git.URL != s.Git.URL && !sameCommit {
+	if !isSameRepository(t.Git.URL, s.Git.URL) && !sameCommit {
 		return false
 	}
 	sameBranch := t.Git.Branch == "" || t.Git.Branch == s.Git.Branch
@@ -160,6 +160,12 @@ func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
 	}
 	revision := cmp.Or(t.Revision, t.Git.Commit)
 	return sameCommit || slices.Contains([]string{"HEAD", s.Revision, s.Git.Branch}, revision)
+}
+
+// isSameRepository ignores the endings ".git" and "/", of which forges show some and accept all.
+func isSameRepository(a, b string) bool {
+	trim := func(url string) string { return strings.TrimSuffix(strings.TrimRight(url, "/"), ".git") }
+	return trim(a) == trim(b)
 }
 
 // Spec returns the spec of the Workspace that the template creates for a MountBinding with this access.

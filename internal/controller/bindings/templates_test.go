@@ -98,6 +98,26 @@ func TestATemplateCreatesAWorkspaceOnceWithTheBindingsAccessAndNoOwner(t *testin
 	}
 }
 
+func TestAResumeMaySpellItsRepositoryDifferently(t *testing.T) {
+	for ending, isSame := range map[string]bool{".git": true, "/": true, ".git/": true, "-other.git": false, "/.git/x": false} {
+		f := newFixture(t)
+		_, first := f.bindTemplate("first", ofMain("a"))
+		f.applyTemplates(first)
+		existing := f.setWorkspaceStatus(v1alpha1.WorkspaceStatus{Adopted: true})
+		resume := ofMain("0")
+		resume.Git.URL += ending
+		pod, o := f.bindTemplate("second", resume)
+		if w := f.applyTemplates(o)[0]; w.ResourceVersion != existing.ResourceVersion {
+			t.Errorf("with %s, the Workspace has become %+v", ending, w.Spec.Git)
+		}
+		if isSame {
+			f.expectGrant(pod, "app")
+		} else {
+			f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceConflict, "another base")
+		}
+	}
+}
+
 func TestACorrectionWaitsForTheStoreAndGivesWayToANodeThatCameFirst(t *testing.T) {
 	f := newFixture(t)
 	_, wrong := f.bindTemplate("first", ofCommit("a"))
