@@ -79,7 +79,7 @@ def test_a_claim_without_a_pod_has_the_same_hint_as_in_the_cli(case: Json) -> No
     claim = {"metadata": {"creationTimestamp": created.isoformat()}, "status": {"conditions": conditions}}
     problem = _claim_problem(claim)
     assert problem.remedy == case["hint"]
-    assert ("sandbox_ready_timeout=" in problem.error("claim").remedy) == ("wait" in case["hint"])
+    assert ("longer timeout=" in problem.error("claim").remedy) == ("wait" in case["hint"])
 
 
 def test_a_mount_waits_for_the_store_and_does_not_blame_its_source(w: World) -> None:

@@ -201,6 +201,14 @@ def test_a_call_after_a_timeout_avoids_the_node(sandboxes: SandboxClient, warm: 
     assert warm.hints[1] == NODES[0] != node_of(start(sandboxes, warm), warm)
 
 
+def test_the_hints_of_create_sandbox_name_what_to_change(sandboxes: SandboxClient, warm: WarmPool) -> None:
+    with pytest.raises(PolicyDeniedError, match=r"(?s)needs a larger copyOnWrite.maxSize.*hint: .* value maxSize"):
+        sandboxes.create_sandbox(warm.name, mounts=[Workspace("app", warm.name, size="4Ti")])
+    warm.hung = set(NODES)
+    with pytest.raises(WaitTimeoutError):  # the hint of most timeouts names this argument
+        start(sandboxes, warm, timeout=1)
+
+
 def test_a_mount_that_fails_in_a_running_sandbox_does_not_move_it(sandboxes: SandboxClient, warm: WarmPool) -> None:
     asleep(sandboxes, warm)
     start(sandboxes, warm)

@@ -163,7 +163,9 @@ _CLASSES = {
 
 # These replace the generated remedies that are written for the CLI and kubectl.
 _REMEDIES = REMEDIES | {
-    "PolicyDenied": "Check Client(policy=...) and user=, and mount what that MountPolicy allows.",
+    "PolicyDenied": "Mount what the policy allows. The message names the field that refuses this mount, which for a"
+    " service of the chart is its value maxSize, repositories, images, secrets or allow. If the policy or the user is"
+    " not the one that you mean, correct policy= or user=.",
     "TargetTaken": "Choose another target, or first call unmount() for the mount that has this one.",
     "SecretRefused": "Follow the message. The Secret must exist, have the label mounts.datalayer.io/mountable=true, and"
     " contain credentials that its server still accepts.",

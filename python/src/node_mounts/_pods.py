@@ -47,7 +47,7 @@ class Problem:
         """Returns the error for the Pod or the claim with this name. Unless the problem lasts, it is a timeout."""
         remedy = f"{self.remedy[0].upper()}{self.remedy[1:]}."
         if self.is_usual:
-            remedy = f"The Pod may still be starting: pass a longer sandbox_ready_timeout= or timeout=. {remedy}"
+            remedy = f"The Pod may still be starting: pass a longer timeout=. {remedy}"
         if self.is_lasting:
             return MountError(self.reason, f"{name}: {self.cause}", remedy)
         return WaitTimeoutError("PodNotReady", f"timed out: {name}: {self.cause}", remedy)

@@ -309,6 +309,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         workdir: str | None = None,
         idle_timeout: int | None = None,
         replace: bool = False,
+        timeout: float | None = None,
         **options: Any,
     ) -> AsyncSandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
@@ -316,9 +317,8 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         See `SandboxClient.create_sandbox` for details.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
-        creation = self._claims.create(
-            warmpool, namespace, sandbox_ready_timeout, labels, may_replace=replace, **options
-        )
+        timeout = sandbox_ready_timeout if timeout is None else timeout
+        creation = self._claims.create(warmpool, namespace, timeout, labels, may_replace=replace, **options)
         sandbox: AsyncSandbox = await creation
         return sandbox
 

@@ -359,13 +359,14 @@ class SandboxClient(SdkClient[Sandbox]):
         workdir: str | None = None,
         idle_timeout: int | None = None,
         replace: bool = False,
+        timeout: float | None = None,
         **options: Any,
     ) -> Sandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
 
         `user` is the user that the service acts for. `workdir` is the target in which commands start. It defaults to
         the last workspace, or else to the last writable copy, home folder or other directory, in that order.
-        `sandbox_ready_timeout` is in seconds.
+        `timeout` is in seconds, as in every other call, and replaces the SDK's `sandbox_ready_timeout`.
 
         All calls whose working directory is the same workspace get the same sandbox. If that sandbox is already
         running, mounts are added and removed immediately, and the other arguments apply to its next Pod. If the mounts
@@ -378,9 +379,8 @@ class SandboxClient(SdkClient[Sandbox]):
         Raises `MountError` if a mount fails. A failed call releases the claim that it created.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
-        creation = self._claims.create(
-            warmpool, namespace, sandbox_ready_timeout, labels, may_replace=replace, **options
-        )
+        timeout = sandbox_ready_timeout if timeout is None else timeout
+        creation = self._claims.create(warmpool, namespace, timeout, labels, may_replace=replace, **options)
         sandbox: Sandbox = run_blocking(creation)
         return sandbox
 

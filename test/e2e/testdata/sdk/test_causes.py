@@ -82,7 +82,7 @@ def test_a_pod_that_may_yet_start_times_out_with_its_cause(sandboxes, cause):
 
 def test_an_empty_pool_needs_a_longer_timeout(sandboxes):
     with changed_pool(lambda spec, _: spec["initContainers"][0].update(command=["sleep", "1000"])) as pool:
-        with fails("PodNotReady", "hint: The Pod may still be starting: pass a longer sandbox_ready_timeout="):
+        with fails("PodNotReady", "hint: The Pod may still be starting: pass a longer timeout="):
             sandboxes.create_sandbox(pool, sandbox_ready_timeout=1)
 
 
