@@ -40,7 +40,7 @@ public addresses, and for which Azure's policy manager ignores the whole policy.
 {{- define "node-mounts.poolNetworkPolicy" -}}
 {{- $values := .pool.networkPolicy -}}
 {{- if not (hasKey $values "internet") -}}
-{{- fail (printf "the networkPolicy of the pool %s needs the value internet: true also allows public addresses, and false allows only your own rules (see docs/reference/services.md#the-network)" .pool.name) -}}
+{{- fail (printf "the networkPolicy of the pool %s needs the value internet. With true, its sandboxes also reach public addresses, and with false only what its egress allows (see docs/reference/services.md#the-network)" .pool.name) -}}
 {{- end -}}
 {{- $router := dict
   "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" "agent-sandbox-system"))
