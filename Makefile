@@ -93,7 +93,7 @@ check-python: $(call assets,kubernetes helm commands) ## lint, type-check and te
 	cd python && $(ASSET) python-test -- sh -c 'ruff check . $(PYTHON_EXAMPLES) && ruff format --diff . $(PYTHON_EXAMPLES) && mypy'
 	cd python && PYTHONPATH=$$($(ASSET) openai-agents):$$($(ASSET) frameworks) $(ASSET) python-test -- \
 		mypy $(addprefix src/node_mounts/,deepagents.py openai_agents.py pydantic_ai.py)
-	cd python && GOGC=400 $(ASSET) python-test -- pytest -q --junitxml=../bin/logs/$@.xml -o junit_logging=system-out -o junit_log_passing_tests=false
+	cd python && GOGC=400 $(ASSET) python-test -- pytest -q --junitxml=$(or $(NODE_MOUNTS_LOGS),../bin/logs)/$@.xml -o junit_logging=system-out -o junit_log_passing_tests=false
 check-workflows: ## lint the GitHub workflows and the scripts (micromamba)
 	$(ASSET) workflow-linters -- actionlint
 	$(ASSET) workflow-linters -- shellcheck .ci/run $(addprefix tools/,asset base-images build-images count docker-runc emulate image-index \
@@ -140,14 +140,14 @@ e2e-build: $(call assets,runtimes image test-images python-client frameworks s3s
 
 # The soak and the release workflow run these.
 stores: test-clouds $(call assets,seaweedfs)
-	go -C runners/s3 test -count=1 -timeout 20m -run '^TestStores' . -args -all-stores
+	tools/count $@ go -C runners/s3 test -json -fullpath -count=1 -timeout 20m -run '^TestStores' . -args -all-stores
 test-clouds: $(call assets,minio garage fake-gcs-server azurite)
-	go test -count=1 -timeout 20m -tags stores ./internal/store/storage/bucket
+	tools/count $@ go test -json -fullpath -count=1 -timeout 20m -tags stores ./internal/store/storage/bucket
 # The oldest Kubernetes has neither user namespaces nor the subresource resize.
 test-oldest: asset-kubernetes-oldest
-	KUBEBUILDER_ASSETS=$$($(ASSET) kubernetes-oldest)/bin go test -count=1 -timeout 30m \
+	KUBEBUILDER_ASSETS=$$($(ASSET) kubernetes-oldest)/bin tools/count $@-api go test -json -fullpath -count=1 -timeout 30m \
 		-run 'TestTheAPIServer|TestWhoMayUse|TestThePoliciesOn' -skip 'TestThePoliciesOn/./(a_user_namespace|through_resize)' ./api/v1alpha1 ./test/chart
-	KUBEBUILDER_ASSETS=$$($(ASSET) kubernetes-oldest)/bin go test -count=1 -timeout 30m \
+	KUBEBUILDER_ASSETS=$$($(ASSET) kubernetes-oldest)/bin tools/count $@-controllers go test -json -fullpath -count=1 -timeout 30m \
 		-run 'TestNoObjectStops|CannotBeDecoded' ./internal/controller/controllercmd
 test-newest: asset-kubernetes-newest
 	go -C test/kubernetes mod tidy -diff

@@ -47,7 +47,7 @@ jobs:
           key: go-${{ steps.go.outputs.version }}-${{ hashFiles('**/go.sum', '.ci/run') }}
       - run: .ci/run
       - uses: actions/upload-artifact@v7
-        if: ${{ !cancelled() }}
+        if: always()
         with:
           name: logs-ci
           path: bin/logs
@@ -69,7 +69,7 @@ jobs:
           .ci/run packages
       - run: make race-quick
       - uses: actions/upload-artifact@v7
-        if: ${{ !cancelled() }}
+        if: always()
         with:
           name: logs-race
           path: bin/logs

@@ -56,7 +56,7 @@ jobs:
         env:
           PART: ${{ matrix.part }}
       - uses: actions/upload-artifact@v7
-        if: ${{ !cancelled() }}
+        if: always()
         with:
           name: logs-${{ matrix.part }}
           path: bin/logs

@@ -265,10 +265,3 @@ def either(request: pytest.FixtureRequest, served: Cluster, mounts: Client) -> I
 def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
     monkeypatch.setattr(_git, "RETRY_INTERVAL", 0)
     return Repository(tmp_path, monkeypatch)
-
-
-def pytest_unconfigure(config: pytest.Config) -> None:
-    """Prints the line that .ci/run adds to its total. As for the Go tests, a skipped test counts as failed."""
-    if reporter := config.pluginmanager.get_plugin("terminalreporter"):
-        passed, *others = (len(reporter.stats.get(key, [])) for key in ("passed", "failed", "error", "skipped"))
-        print(f"{passed} passed, {sum(others)} failed")

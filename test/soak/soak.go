@@ -36,7 +36,7 @@ func Seed(t testing.TB) uint64 {
 			t.Fatalf("reading NODE_MOUNTS_SEED: %v", err)
 		}
 	}
-	t.Logf("NODE_MOUNTS_SEED=%d", seed) // tools/failures looks for this line
+	t.Logf("NODE_MOUNTS_SEED=%d", seed) // tools/testreport looks for this line
 	return seed
 }
 

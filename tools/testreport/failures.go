@@ -28,7 +28,9 @@ type failure struct {
 func findFailures(cases []testCase) (failures []failure) {
 	failed := slices.DeleteFunc(slices.Clone(cases), func(c testCase) bool { return c.problem() == nil })
 	for _, c := range failed {
-		if c.Skipped != nil || !slices.ContainsFunc(failed, c.hasFailedSubtest) || goCrash.MatchString(c.problem().Text) {
+		text := c.problem().Text
+		mayHaveOwnReason := c.Skipped != nil || len(goAssertions(text)) > 0 || goCrash.MatchString(text)
+		if mayHaveOwnReason || !slices.ContainsFunc(failed, c.hasFailedSubtest) {
 			failures = append(failures, failure{name: c.Package + " " + c.Name, seed: c.seed(failed), messages: c.messages()})
 		}
 	}

@@ -28,7 +28,7 @@ func main() {
 		read, err := readReport(file)
 		if err != nil {
 			fmt.Println(err)
-			*failedRuns++
+			*failedRuns = max(*failedRuns, 1)
 		}
 		cases = append(cases, read...)
 	}

@@ -31,6 +31,7 @@ func TestTheCountOfTestsAgreesWithTheExitStatus(t *testing.T) {
 		"the status is lost":       {passed + failed, "1 passed, 1 failed"},
 		"a test is skipped":        {passed + skipped, "1 passed, 1 failed"},
 		"a build fails":            {passed + "exit 2", "1 passed, 1 failed"},
+		"the first build fails":    {"exit 2", "0 passed, 1 failed"},
 		"no test runs":             {noTestFiles, "0 passed, 1 failed"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -54,6 +55,7 @@ func TestParent(t *testing.T) {
 		t.Fatalf("the program has failed:\n%sits error", strings.Repeat("output\n", 100))
 	})
 }
+func TestAssertsAfterItsChild(t *testing.T) { t.Run("child", func(t *testing.T) { t.Fail() }); t.Error("a file is lost") }
 func TestPanics(t *testing.T) { panic("out of range") }
 `
 
@@ -67,13 +69,14 @@ func TestAFailureIsShownWithItsSeedAndAssertion(t *testing.T) {
 	got, _ := count(t, "go -C "+dir+" test -json -fullpath -vet=off")
 	for _, want := range []string{
 		"FAILED a TestParent/child NODE_MOUNTS_SEED=42\n    a_test.go:10: the program has failed:\n",
-		"    its error\n", "FAILED a TestPanics\n    panic: out of range", "\n1 passed, 2 failed\n",
+		"    its error\n", "FAILED a TestPanics\n    panic: out of range", "\n1 passed, 4 failed\n",
+		"FAILED a TestAssertsAfterItsChild\n    a_test.go:13: a file is lost\n",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is missing from:\n%s", want, got)
 		}
 	}
-	if strings.Contains(got, "noise") || strings.Count(got, "\n") > totalLines+3 {
+	if strings.Contains(got, "noise") || strings.Count(got, "\n") > totalLines+5 {
 		t.Errorf("the summary has logs:\n%s", got)
 	}
 }
