@@ -7,6 +7,10 @@ import (
 	"testing"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/utils/ptr"
+
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -79,7 +83,26 @@ func (c twoNodes) killAndReplace(t *testing.T, on *cowWorld) {
 	c.killComponents(t, on)
 	admin := reader{kubeconfig: c.first.Kubeconfig()}
 	admin.do(t, "kubectl delete pod -n "+system+" --wait=false "+agent.Name+"; kubectl delete pods -n "+system+" -l 'app.kubernetes.io/component in (controller, workspaces)'")
+	c.expireOrphanedLeases(t)
 	must(t, c.second.WaitDeleted(within(t, 2*time.Minute), system, agent.Name))
+}
+
+// expireOrphanedLeases saves the next leaders the wait for a Lease whose Pod is gone.
+func (c twoNodes) expireOrphanedLeases(t *testing.T) {
+	t.Helper()
+	api, ctx := c.first.api.CoordinationV1().Leases(system), within(t, time.Minute)
+	leases, err := api.List(ctx, metav1.ListOptions{})
+	must(t, err)
+	for _, lease := range leases.Items {
+		holder := ptr.Deref(lease.Spec.HolderIdentity, "")
+		if holder == "" || len(c.first.pods(t, system, "", "metadata.name="+holder)) > 0 {
+			continue
+		}
+		lease.Spec.HolderIdentity = nil
+		if _, err := api.Update(ctx, &lease, metav1.UpdateOptions{}); !apierrors.IsConflict(err) {
+			must(t, err)
+		}
+	}
 }
 
 // killedDuringRewind kills the node's agent and all controllers at once.

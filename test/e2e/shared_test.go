@@ -9,7 +9,7 @@ import (
 
 // A cluster costs more CPU time than most cases, so a new case belongs in one of the tests below. The cases run in order,
 // and each must also pass alone, as with -run TestAgent/gVisor. A case may restart anything, but it deletes its Pods
-// and leaves the cluster working. Only the last case of each test is exempt.
+// and leaves the cluster working. Only the last case of each test is exempt. Only the first test runs on every change.
 
 // TestEachMainFeatureWorks and TestTwoNodes are the clusters of every change. This one has a case of each main feature,
 // and the cases that guard users' files on one node.
