@@ -31,6 +31,8 @@ func wantVerdicts(t *testing.T, j *judge, want map[string]verify.Status) {
 }
 
 // The subtests run in order, on a release with the values of the JupyterHub guide.
+//
+//soak:only operations
 func TestVerifyWarnsOnlyOfWhatATenantCanDo(t *testing.T) {
 	t.Parallel()
 	const predates, trusted, podSecurity = "No grant predates admission", "No trusted account among tenants", "Pod Security in served namespaces"

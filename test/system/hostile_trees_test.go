@@ -42,7 +42,7 @@ func hostileTrees() []hostileTree {
 		{"brackets", ignoring("*[" + strings.Repeat("[:", 500_000) + "x]\n"), siblings(strings.Repeat("a", 249), 1), filterIsRefused},
 		{"double-stars", ignoring(strings.Repeat("**/"+strings.Repeat("*/", 120)+"x*\n", 4_000)), nested("d", soak.Size(50, 250)), filterIsRefused},
 		{"many-patterns", ignoring(strings.Repeat("*"+strings.Repeat("?", 60)+"x*\n", 15_000)), siblings(strings.Repeat("a", 249), 250), filterTakesMinutes},
-	}
+	}[:soak.Size(6, 8)] // the last ones keep a core busy
 }
 
 func writeSample(t *testing.T, dir *os.Root, name string) {

@@ -26,7 +26,7 @@ import (
 // There is no admission policy here, so Mallory can do more than in a real cluster. She writes at least one hostile value
 // into each number, time and quantity, and a random sample of the other changes. In `make soak` she writes all of them.
 //
-//soak:also mounts
+//soak:only mounts
 func TestNoObjectStopsTheControllers(t *testing.T) {
 	t.Parallel()
 	_, c := startAPI(t)

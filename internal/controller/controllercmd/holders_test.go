@@ -40,6 +40,7 @@ func (c cluster) startHolders(kubeconfig string, args ...string) (kill func()) {
 	return kill
 }
 
+//soak:only mounts
 func TestHolders(t *testing.T) {
 	t.Parallel()
 	s, c := startAPI(t)

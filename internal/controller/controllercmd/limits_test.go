@@ -45,6 +45,7 @@ func podsShareNodeDisk(c cluster) {
 	}
 }
 
+//soak:only mounts
 func TestANewCopyReconcilesOnlyThePodsThatWantMoreDisk(t *testing.T) {
 	t.Parallel()
 	const pods = 32

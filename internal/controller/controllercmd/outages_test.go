@@ -137,6 +137,8 @@ func concurrentAttachmentWriters(c cluster) {
 }
 
 // agent-sandbox may be installed after the controller has started, or never.
+//
+//soak:only mounts
 func TestClaimsAreWatchedOnceTheirCRDsExist(t *testing.T) {
 	t.Parallel() // it waits most of the time
 	s, c := startAPIWith(t)

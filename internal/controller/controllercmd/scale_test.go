@@ -169,7 +169,7 @@ func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.MountBind
 	return last, policy
 }
 
-//soak:also mounts
+//soak:only mounts
 func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
 	pods, objects, policies := soak.Size(200, 10_000), soak.Size(20, 1_000), soak.Size(4, 100)
 	s, c := startAPI(t)
