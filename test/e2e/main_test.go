@@ -4,6 +4,7 @@ package e2e_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -92,14 +93,25 @@ func stopAfter(t *testing.T, n *node.Node) {
 		textlog.FailOnCrash(t, n.ContainerLogs("supervisor")) // the filesystem processes log through it
 		if t.Failed() {
 			t.Logf("the logs of %s:\n%s", n.Name(), n.Tail(40))
-			if err := n.CopyLogs(filepath.Join(t.ArtifactDir(), n.Name())); err != nil {
-				t.Logf("keeping the whole logs: %v", err)
-			}
+			keepLogs(t, n)
 		}
 		if err := n.Stop(); err != nil {
 			t.Errorf("stopping the node: %v", err)
 		}
 	})
+}
+
+// keepLogs copies a node's logs to those of tools/count. gotestsum takes the event of t.ArtifactDir for the end of the
+// test, and would drop its output.
+func keepLogs(t *testing.T, n *node.Node) {
+	logs := os.Getenv("NODE_MOUNTS_LOGS")
+	if logs == "" {
+		return
+	}
+	dir := filepath.Join(logs, "nodes", t.Name(), n.Name())
+	if err := errors.Join(os.RemoveAll(dir), n.CopyLogs(dir)); err != nil {
+		t.Logf("keeping the whole logs: %v", err)
+	}
 }
 
 // within is a context of the test that ends after d.
