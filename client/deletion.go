@@ -52,7 +52,7 @@ func (c *Workspaces) purge(ctx context.Context, w *v1alpha1.Workspace) error {
 }
 
 // DeleteAndRetain deletes a workspace, but its files are retained for some days, as after kubectl delete. See [Retained].
-// Its forks are not affected. For a fork or another temporary workspace, the error wraps [ErrTemporary]. A mounted
+// Its forks are not affected. For a temporary workspace, the error wraps [ErrTemporary]. A mounted
 // workspace needs [Force], as for [Workspaces.Delete].
 func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace, options ...Option) error {
 	if w.Spec.IsTemporary() {

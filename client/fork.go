@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -28,6 +29,8 @@ type ForkOptions struct {
 	// Name is the name of the new workspace, which must not exist yet. By default a name is generated. If the forked
 	// workspace was named with [ObjectName], pass a plain name: Fork adds the same user's prefix.
 	Name string
+	// Temporary makes a fork with a Name temporary. A fork with a generated name always is.
+	Temporary bool
 	// Target defaults to the last target of the workspace that is forked.
 	Target string
 	// Owner is the "uid:gid" of the files, and defaults to the Pod's user. AllowExec allows executing the files, and
@@ -47,7 +50,7 @@ type Fork struct {
 	Binding   *v1alpha1.MountBinding
 }
 
-// Fork mounts a new temporary workspace that starts from a checkpoint, and waits until the Pod sees it. To fork the
+// Fork mounts a new workspace that starts from a checkpoint, and waits until the Pod sees it. To fork the
 // present state, pass the result of [Workspaces.Save]. The fork gets the user and the policy of the checkpoint's
 // workspace. The Pod must be in the same namespace, and pod.UID must be set. Pass the result of [WhoAmI] as caller, or
 // nil for a service.
@@ -98,9 +101,10 @@ func (c *Workspaces) forkBinding(ctx context.Context, of Checkpoint, pod PodRef,
 	if err := c.checkNameIsFree(ctx, of.Namespace, name); err != nil {
 		return nil, err
 	}
+	isTemporary := options.Temporary || options.Name == ""
 	template := &v1alpha1.WorkspaceTemplate{
-		Fork: &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: of.Number, Digest: of.Digest},
-		Size: options.Size, History: options.History, IdleTTLSeconds: options.IdleTTLSeconds,
+		Fork:      &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: of.Number, Digest: of.Digest, Persistent: !isTemporary},
+		Temporary: isTemporary, Size: options.Size, History: options.History, IdleTTLSeconds: options.IdleTTLSeconds,
 	}
 	binding := NewBinding(pod, access, v1alpha1.Mount{
 		Target: target, Owner: options.Owner, AllowExec: options.AllowExec,
@@ -134,7 +138,7 @@ func (c *Workspaces) mountFork(ctx context.Context, desired *v1alpha1.MountBindi
 	return Fork{Workspace: w, Binding: ready}, err
 }
 
-// undoFork deletes what mountFork has created. If a lagging controller creates the fork even later, its idle TTL ends it.
+// undoFork deletes what mountFork has created. A lagging controller may still create the fork later.
 func (c *Workspaces) undoFork(ctx context.Context, desired *v1alpha1.MountBinding) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*withdrawTimeout)
 	defer cancel()
@@ -149,7 +153,7 @@ func (c *Workspaces) undoFork(ctx context.Context, desired *v1alpha1.MountBindin
 	case !source.Template.Continues(w.Spec): // another call has taken the name
 		return nil
 	case w.Status.Writer != "" || w.Status.Target != "": // a checkpoint proves nothing, because a fork of a fork starts with one
-		return errors.New("a Pod has used it, so it is kept until you delete it or its idle TTL ends")
+		return errors.New("a Pod has used it, so it is kept")
 	}
 	return c.purge(ctx, w)
 }
@@ -187,10 +191,14 @@ func (c *Workspaces) Promote(ctx context.Context, of Checkpoint, into string, ca
 	return c.rewind(ctx, cmp.Or(into, fork.Spec.Fork.Workspace), of, slices.Contains(options, Force), caller)
 }
 
-// checkNoForks refuses the purge of a parent if one of its forks exists and is not being deleted. The controller would
-// accept that purge, and carry it out whenever the last fork is gone.
+// checkNoForks refuses the purge of a parent if one of its forks exists and is not being deleted, or is retained. The
+// controller would accept that purge, and carry it out whenever the last fork is gone.
 func (c *Workspaces) checkNoForks(ctx context.Context, namespace, parent string, forks []string) error {
 	var remaining []string
+	listRetained := sync.OnceValue(func() []v1alpha1.RetainedData {
+		all, _ := NewRetained(c.api).List(ctx, namespace) // without it, the purge only waits
+		return all
+	})
 	for _, name := range forks {
 		fork, err := c.Get(ctx, namespace, name)
 		if ignoreNotFound(err) != nil {
@@ -199,6 +207,12 @@ func (c *Workspaces) checkNoForks(ctx context.Context, namespace, parent string,
 		remains := err == nil && fork.Spec.Fork != nil && fork.DeletionTimestamp == nil
 		if remains {
 			remaining = append(remaining, name)
+		}
+		isRetainedFork := func(r v1alpha1.RetainedData) bool {
+			return r.Data.Name == name && r.Data.Workspace != nil && r.Data.Workspace.Fork != nil && !v1alpha1.PurgeRequested(&r)
+		}
+		if err != nil && slices.ContainsFunc(listRetained(), isRetainedFork) {
+			remaining = append(remaining, name+" (retained)")
 		}
 		if len(remaining) > maxNamedForks {
 			break

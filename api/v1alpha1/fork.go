@@ -8,8 +8,11 @@ import (
 // TemporaryIdleTTL is the idle TTL of a temporary workspace whose spec sets none.
 const TemporaryIdleTTL = 24 * time.Hour
 
-// IsTemporary reports whether the workspace's files are purged when it is deleted. A fork is always temporary.
-func (s WorkspaceSpec) IsTemporary() bool { return s.Temporary || s.Fork != nil }
+// IsTemporary reports whether the workspace's files are purged when it is deleted. A fork is temporary unless it is
+// persistent.
+func (s WorkspaceSpec) IsTemporary() bool {
+	return s.Temporary || s.Fork != nil && !s.Fork.Persistent
+}
 
 // IdleTTL returns how long the workspace may be unused before it is deleted, or 0 if it never expires.
 func (s WorkspaceSpec) IdleTTL() time.Duration {
@@ -38,6 +41,12 @@ type ForkSource struct {
 	//
 	// +optional
 	Digest Digest `json:"digest,omitempty"`
+	// persistent keeps the fork like any other workspace: it has no idle TTL by default, its files are retained when it
+	// is deleted, and backups include it. Without this field, the fork is temporary. The CLI and the clients set it for
+	// a fork that their caller has named.
+	//
+	// +optional
+	Persistent bool `json:"persistent,omitzero"`
 }
 
 // Parent is the pinned checkpoint on top of which a fork stores its changes. A fork of a fork shares the parent of the

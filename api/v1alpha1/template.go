@@ -29,6 +29,7 @@ const UnresolvedCommit = "0000000000000000000000000000000000000000"
 // +kubebuilder:validation:AtMostOneOf=git;image;snapshot;fork;empty
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
 // +kubebuilder:validation:XValidation:rule=`!has(self.revision) || has(self.git)`,message="requires git",fieldPath=".revision"
+// +kubebuilder:validation:XValidation:rule=`!self.?temporary.orValue(false) || !self.?fork.?persistent.orValue(false)`,message="a persistent fork cannot be temporary: omit one of the two",fieldPath=".temporary"
 type WorkspaceTemplate struct {
 	// git is the Git commit to start from. If branch or depth is omitted, it is not compared with an existing
 	// workspace.
@@ -119,10 +120,10 @@ func (t *WorkspaceTemplate) CanCreate() bool { return t.HasBase() || t.Size != n
 // that decides whether the files are retained or purged.
 func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 	switch {
+	case t.DiffersInLifetime(s):
+		return false
 	case t.Fork != nil:
 		return s.Fork != nil && t.continuesFork(*s.Fork)
-	case t.CanCreate() && t.Temporary != s.IsTemporary():
-		return false
 	case t.Git != nil:
 		return s.Git != nil && t.continuesRepository(s)
 	case t.Image != nil:
@@ -133,6 +134,15 @@ func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 		return s.StartsEmpty()
 	}
 	return true
+}
+
+// DiffersInLifetime reports whether one of the template and the spec is temporary, and the other is not. A fork that sets
+// neither temporary nor persistent agrees with both.
+func (t *WorkspaceTemplate) DiffersInLifetime(s WorkspaceSpec) bool {
+	if t.Fork != nil {
+		return t.Fork.Persistent && s.Temporary || t.Temporary && !s.IsTemporary()
+	}
+	return t.CanCreate() && t.Temporary != s.IsTemporary()
 }
 
 func (t *WorkspaceTemplate) continuesFork(existing ForkSource) bool {

@@ -192,6 +192,7 @@ type Text = string
 // +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: start another Workspace from a snapshot",fieldPath=".user"
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
 // +kubebuilder:validation:XValidation:rule=`!has(oldSelf.abandon) || has(self.abandon) && self.abandon == oldSelf.abandon`,message="cannot be withdrawn",fieldPath=".abandon"
+// +kubebuilder:validation:XValidation:rule=`!self.?temporary.orValue(false) || !self.?fork.?persistent.orValue(false)`,message="a persistent fork cannot be temporary: omit one of the two",fieldPath=".temporary"
 type WorkspaceSpec struct {
 	Access `json:",inline"`
 
@@ -218,8 +219,8 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:XValidation:rule=`self.name == oldSelf.name`,message="the base cannot change: create another Workspace"
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
-	// fork is the checkpoint of another Workspace to start from. The checkpoint is kept until the fork is purged. A
-	// fork is always temporary, and its size defaults to the size of the other Workspace.
+	// fork is the checkpoint of another Workspace to start from. The checkpoint is kept until the fork is purged. The
+	// size defaults to the size of the other Workspace.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="the base cannot change: create another Workspace"
 	// +optional

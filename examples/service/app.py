@@ -231,7 +231,6 @@ async def checkpoints(user: User, name: Name) -> list[Checkpoint]:
 async def fork(user: User, name: Name, checkpoint: Number) -> str:
     for kept in await store.checkpoints(name, user=user):
         if kept.number == checkpoint:
-            # A fork of $HOME expires together with the new conversation.
             home = {"fork": await (await open_sandbox(user, name)).checkpoint(target="agent")}
             return await start_conversation(user, f"Fork of {name} at #{checkpoint}", home=home, fork=kept)
     raise CheckpointNotFoundError("CheckpointNotFound", f"{name} has no checkpoint {checkpoint}", "Choose another one.")

@@ -25,6 +25,7 @@ type forkOptions struct {
 	name, target string
 	owner        string
 	noExec       bool
+	temporary    bool
 	size         sizeflag.Flag
 	keep         historyFlags
 	idleTTL      time.Duration
@@ -34,13 +35,13 @@ func newFork() *cobra.Command {
 	o := forkOptions{size: sizeflag.Flag{Least: "16Mi", Most: "4Ti"}}
 	cmd := &cobra.Command{
 		Use:   "fork WORKSPACE POD",
-		Short: "Mount a temporary workspace that starts from another one",
+		Short: "Mount a new workspace that starts from another one",
 		Long: `fork saves your workspace, mounts a fork of that checkpoint into a running Pod, and prints the
 fork's name. The workspace is not affected, and need not be mounted.
 
-A fork is a temporary workspace: it is saved, outlives its Pod, and can be rewound, read and
-forked. "node-mounts promote" keeps its files. Otherwise they are purged when you delete it, or
-once it has been unused for --idle-ttl.`,
+A fork is saved, outlives its Pod, and can be rewound, read and forked. "node-mounts promote" gives
+its files to the workspace. A fork with a --name stays until you delete it. Any other fork is
+temporary: it is purged after a day without use, and is in no backup.`,
 		Example: `  node-mounts fork ada other-sandbox
   node-mounts fork ada sandbox --checkpoint 12 --name before --target before`,
 		Args: cmdline.ArgsBetween(2, 2, "a WORKSPACE and a POD"),
@@ -56,11 +57,12 @@ once it has been unused for --idle-ttl.`,
 	addCheckpointNumberFlag(cmd, &o.checkpoint, "checkpoint", "`number` of the checkpoint to start from (default: the present state)")
 	f.StringVar(&o.name, "name", "", "name of the fork's new Workspace (default: a generated one)")
 	cmdline.CheckFlag(cmd, "name", func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
+	f.BoolVar(&o.temporary, "temporary", false, "make the fork temporary, although it has a --name")
 	f.StringVar(&o.target, "target", "", "name of the directory in the Pod (default: the workspace's last one)")
 	f.StringVar(&o.owner, "owner", "", "UID:GID of the fork's files (default: the Pod's user and group)")
 	f.BoolVar(&o.noExec, "no-exec", false, "mount with noexec")
 	f.Var(&o.size, "size", "disk space for the fork's own changes, such as 1.5Gi (default: the workspace's size)")
-	f.DurationVar(&o.idleTTL, "idle-ttl", 0, "purge the fork once it has been unused for so long (default: 24h)")
+	f.DurationVar(&o.idleTTL, "idle-ttl", 0, "delete the fork once it has been unused for so long (default: 24h if it is temporary, otherwise never)")
 	checkDuration(cmd, "idle-ttl", time.Second, math.MaxInt32*time.Second)
 	o.keep.addFlags(cmd)
 	o.addWorkspaceChangeFlags(cmd)
@@ -76,7 +78,7 @@ func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alph
 	if err != nil {
 		return err
 	}
-	options := client.ForkOptions{Name: o.name, Target: target, Owner: o.owner, Size: o.size.Size, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
+	options := client.ForkOptions{Name: o.name, Temporary: o.temporary, Target: target, Owner: o.owner, Size: o.size.Size, History: history, IdleTTLSeconds: wholeSeconds(o.idleTTL)}
 	if o.noExec {
 		options.AllowExec = new(false)
 	}
@@ -91,7 +93,7 @@ func (o *forkOptions) run(ctx context.Context, c workspaceChange, history v1alph
 	}
 	name := fork.Workspace.Name
 	fork.Workspace.ManagedFields = nil
-	return c.printFor(name, fork.Workspace, fmt.Sprintf("forked from checkpoint %d of %s, and mounted at %s\nTo keep its files:\n  %s promote %s",
+	return c.printFor(name, fork.Workspace, fmt.Sprintf("forked from checkpoint %d of %s, and mounted at %s\nTo give its files to the workspace:\n  %s promote %s",
 		of.Number, client.PlainName(c.name), target, programName, c.workspaceArgs(name)))
 }
 

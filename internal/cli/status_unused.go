@@ -68,7 +68,7 @@ func (s *session) expectSaved(ctx context.Context, ignored map[string]bool) erro
 		}
 	}
 	if temporary != "" {
-		return cmdline.CheckFailed(fmt.Errorf("there are still forks or temporary workspaces, such as %s", temporary),
+		return cmdline.CheckFailed(fmt.Errorf("there are still temporary workspaces, such as %s", temporary),
 			"without the workspace controller, they would keep their namespace from being deleted: promote them or take snapshots, and delete them; "+
 				"if you will reinstall, or another release serves them, pass --no-hooks")
 	}

@@ -5,6 +5,7 @@ import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -58,6 +59,24 @@ def test_a_changed_parent_is_replaced_only_by_force(either: Client, family: Fami
     either.rewind(family.parent, forced.previous, user="ada")
     with pytest.raises(ParentChangedError):  # the earlier force=True does not stay in the spec
         either.promote(family.parent, family.fork, user="ada")
+
+
+def test_only_a_named_fork_is_kept(mounts: Client, family: Family, pod: str) -> None:
+    named, asked = (family.parent + suffix for suffix in ("-named", "-asked"))
+    mounts.fork(family.parent, pod, name=named, target="named", user="ada")
+    mounts.fork(family.parent, pod, name=asked, target="asked", temporary=True, user="ada")
+    statuses = [mounts.workspace(name, user="ada") for name in (named, asked, family.fork)]
+    assert [(w.temporary, w.idle_ttl) for w in statuses] == [(False, None), *[(True, timedelta(days=1))] * 2]
+    with pytest.raises(MountError, match="WorkspaceConflict.*temporary is true"):
+        mounts.fork(family.parent, pod, name=asked, target="asked", user="ada")
+
+    mounts.unmount(pod, "work", "named", "asked", user="ada")
+    for name in (asked, family.fork):
+        mounts.delete_workspace(name, user="ada")
+    mounts.delete_workspace(named, retain=True, user="ada")
+    until(lambda: any(data.name == named for data in mounts.retained(user="ada")))
+    with pytest.raises(MountError, match=rf"(?s)CheckpointPinned.*{named} \(retained\).*hint: .*snapshot_workspace"):
+        mounts.delete_workspace(family.parent, user="ada")
 
 
 def test_a_merge_patch_does_not_inherit_force(mounts: Client, family: Family) -> None:

@@ -34,9 +34,9 @@ verifies them. After an interruption, run it again. Until then, TARGET has the o
 one. A bucket as TARGET must first pass the same probe of conditional writes as a cluster's store.
 
 It leaves a workspace in TARGET as it is if that is newer, or has files that STORE has lost to
-damage or a rollback. It then goes on with the others, and exits with 3. It lists forks, which are
-temporary, and does not copy them. It warns if TARGET has another directory for a copied
-workspace's name and owner, and keeps both.`,
+damage or a rollback. It then goes on with the others, and exits with 3. It copies a fork together
+with its parent, and only lists temporary forks. It warns if TARGET has another directory for a
+copied workspace's name and owner, and keeps both.`,
 		Example: `  node-mounts store copy s3://my-bucket/store gs://new-bucket/store
   node-mounts store copy /backup/2026-01-31 /store team-a/ada/app
   node-mounts store copy /backup/2026-01-31 /store team-a/ada/app --repair`,
@@ -144,28 +144,44 @@ type transferred struct {
 func (c *copyRun) copyAll(ctx context.Context, selected []backup.Directory) (isComplete bool, _ error) {
 	copyOne := func(ctx context.Context, d backup.Directory) (transferred, error) {
 		result, err := backup.Copy(ctx, c.source, c.target, d)
-		wasUpToDate := result == backup.Result{} && err == nil
-		if wasUpToDate || errors.Is(err, backup.ErrGone) {
+		if errors.Is(err, backup.ErrGone) {
+			return transferred{}, nil
+		}
+		if wasUpToDate := !result.HasChanged() && err == nil; wasUpToDate && !result.IsFork {
 			return transferred{}, nil
 		}
 		return transferred{Result: result, name: nameIn(ctx, c.source, d)}, err
 	}
 	failed := directoryErrors{out: c.out}
 	isComplete = true
-	for _, copied := range eachWithProgress(ctx, "copying", selected, copyOne) {
+	report := func(copied transferred, err error) (isInTarget bool) {
+		if copied.HasChanged() {
+			fmt.Fprintf(c.out, "%s: copied %s\n", copied.name, describeTransfer(copied.Result))
+		}
+		failed.add(copied.name, explainFullTarget(err))
+		isInTarget = err == nil || errors.Is(err, pack.ErrDamaged)
+		isComplete = isComplete && isInTarget
+		return isInTarget
+	}
+	var forks []backup.Directory
+	for d, copied := range eachWithProgress(ctx, "copying", selected, copyOne) {
+		switch {
+		case ctx.Err() != nil:
+			return false, context.Cause(ctx)
+		case errors.Is(copied.Err, backup.ErrTemporaryFork):
+			fmt.Fprintf(c.out, "%s: skipped, because it is a temporary fork\n", copied.Value.name)
+		case report(copied.Value, copied.Err) && copied.Value.IsFork:
+			forks = append(forks, d)
+		}
+	}
+	for _, fork := range forks {
+		result, err := backup.CopyParent(ctx, c.source, c.target, fork)
 		if ctx.Err() != nil {
 			return false, context.Cause(ctx)
 		}
-		if errors.Is(copied.Err, backup.ErrFork) {
-			fmt.Fprintf(c.out, "%s: skipped, because it is a fork\n", copied.Value.name)
-			continue
+		if result.HasChanged() || err != nil {
+			report(transferred{Result: result, name: "the parent of " + nameIn(ctx, c.source, fork)}, err)
 		}
-		if copied.Value.Result != (backup.Result{}) {
-			fmt.Fprintf(c.out, "%s: copied %s\n", copied.Value.name, describeTransfer(copied.Value.Result))
-		}
-		failed.add(copied.Value.name, explainFullTarget(copied.Err))
-		isInTarget := copied.Err == nil || errors.Is(copied.Err, pack.ErrDamaged)
-		isComplete = isComplete && isInTarget
 	}
 	return isComplete, failed.err("could not be copied intact")
 }

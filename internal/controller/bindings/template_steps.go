@@ -326,7 +326,7 @@ func terminatingProblem(name string) error {
 
 // conflictWith returns why the template does not continue w.
 func (t template) conflictWith(w *v1alpha1.Workspace) error {
-	if t.Fork == nil && t.Temporary != w.Spec.IsTemporary() {
+	if t.DiffersInLifetime(w.Spec) {
 		return access.Problemf(v1alpha1.ReasonWorkspaceConflict, "the Workspace %s exists, and its setting temporary is %t, which cannot change: use the same, or only its name", w.Name, w.Spec.IsTemporary())
 	}
 	base := string(grant.KindEmpty)

@@ -19,7 +19,7 @@ func RetainedSpec(head records.Record) *v1alpha1.RetainedWorkspaceSpec {
 	stored := head.Object
 	spec := &v1alpha1.RetainedWorkspaceSpec{Revision: stored.Origin.Revision, Size: resource.NewQuantity(stored.Size, resource.BinarySI), Temporary: stored.Temporary}
 	if origin := stored.Origin.Fork; origin.ID != "" {
-		spec.Fork = &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: origin.Checkpoint, Digest: origin.Root.String()}
+		spec.Fork = &v1alpha1.ForkSource{Workspace: origin.Name, Checkpoint: origin.Checkpoint, Digest: origin.Root.String(), Persistent: !stored.Temporary}
 		return spec
 	}
 	if ref, err := grant.ParseObjectRef(stored.Origin.Snapshot); err == nil {

@@ -2,6 +2,7 @@ package workspaces
 
 import (
 	"context"
+	"fmt"
 
 	"k8s.io/apimachinery/pkg/api/resource"
 
@@ -27,8 +28,12 @@ func (r *reconciler) adopt(ctx context.Context, w *v1alpha1.Workspace, dir catal
 		return head, err
 	}
 	if isTemporary := dir.Head.Object.Temporary; isTemporary != w.Spec.IsTemporary() {
+		setting := fmt.Sprint("temporary to ", isTemporary)
+		if dir.Head.IsFork() && !isTemporary {
+			setting += " and fork.persistent to true"
+		}
 		return head, access.Problemf(v1alpha1.ReasonRetainedDataConflict,
-			"an earlier Workspace of this name has left retained data: set temporary to %t to get it back, choose another name, or purge it with `node-mounts retained purge %s -n %s`", isTemporary, w.Name, w.Namespace)
+			"an earlier Workspace of this name has left retained data: set %s to get it back, choose another name, or purge it with `node-mounts retained purge %s -n %s`", setting, w.Name, w.Namespace)
 	}
 	if !continuesBase(w.Spec, catalog.RetainedSpec(dir.Head)) {
 		return head, access.Problemf(v1alpha1.ReasonRetainedDataConflict,

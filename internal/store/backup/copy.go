@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,11 +17,11 @@ import (
 var (
 	// ErrWouldLose means that the target was left as it is, because it may have files that the source has lost.
 	ErrWouldLose = errors.New("the target was left as it is, because it may have files that the source lacks")
-	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is.
+	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is,
+	// unless that is the copy of a purged fork.
 	ErrGone = errors.New("the source no longer has it")
-	// ErrFork means that the directory belongs to a fork, and was not copied. Forks are temporary, and a copy of one could
-	// not be kept consistent with that of its parent.
-	ErrFork = errors.New("forks are not copied")
+	// ErrTemporaryFork means that the directory belongs to a temporary fork, and was not copied.
+	ErrTemporaryFork = errors.New("temporary forks are not copied")
 
 	errPruned = errors.New("the source keeps pruning packs before they are copied")
 )
@@ -34,20 +35,26 @@ type Result struct {
 	// Record is the number of the target's new head, or 0 if that has not changed.
 	Record       int64
 	Packs, Bytes int64
+	// IsFork is true if the directory is that of a fork, even if nothing has changed.
+	IsFork bool
 }
+
+// HasChanged reports whether anything was written to the target.
+func (r Result) HasChanged() bool { return r.Record > 0 || r.Packs > 0 }
 
 // Copy gives the target the head that a directory has in the source, with its packs. It verifies each pack that it
 // copies, writes the record last, and only then deletes the packs that the record no longer lists. So the target has
-// the old state or the new one, whenever it is interrupted. It never changes the source, where saves may be running.
+// the old state or the new one, whenever it is interrupted. It never changes the source, where saves may be running. The
+// copy of a fork is usable only after [CopyParent].
 //
-// Errors: ErrWouldLose; ErrGone; ErrFork; pack.ErrDamaged if it has copied as much as is intact; those of
+// Errors: ErrWouldLose; ErrGone; ErrTemporaryFork; pack.ErrDamaged if it has copied as much as is intact; those of
 // records.Series.Head for the source; and those of the storages.
 func Copy(ctx context.Context, source, target storage.Storage, d Directory) (Result, error) {
 	source = ReadOnly(source)
 	if d.Recovered != "" {
 		workspace, _ := BestRecord(ctx, d.Enclosing().In(source)) // its own copy reports the error
-		if workspace.IsFork() {
-			return Result{}, ErrFork
+		if isTemporaryFork(workspace) {
+			return Result{}, ErrTemporaryFork
 		}
 	}
 	c := copier{
@@ -74,6 +81,9 @@ type copier struct {
 
 func (c *copier) try(ctx context.Context) error {
 	next, err := c.readSource(ctx)
+	if next.Purged && next.IsFork() {
+		return cmp.Or(purgeFork(ctx, c.target, next), err)
+	}
 	if err != nil {
 		return err
 	}
@@ -133,15 +143,16 @@ func (c *copier) install(ctx context.Context, next records.File) error {
 
 func (c *copier) readSource(ctx context.Context) (records.File, error) {
 	head, err := BestRecord(ctx, c.source) // which also notices that the highest record is lost
-	if head.IsFork() && !head.Purged {
-		return records.File{}, ErrFork
+	c.result.IsFork = head.IsFork()
+	if isTemporaryFork(head) && !head.Purged {
+		return records.File{}, ErrTemporaryFork
 	}
 	var next records.File
 	if err == nil {
 		next, err = c.source.HighestFile(ctx)
 	}
 	if errors.Is(err, fs.ErrNotExist) || next.Purged {
-		return records.File{}, ErrGone
+		return next, ErrGone
 	}
 	return next, err
 }

@@ -22,7 +22,7 @@ func CheckPins(ctx context.Context, series records.Series, proposed records.Reco
 	if err != nil {
 		return fmt.Errorf("measuring the pinned checkpoints: %w", err)
 	}
-	return limitsOf(proposed.Object, proposed.Object.Size).checkPinned(pinned)
+	return proposed.NameForksIn(limitsOf(proposed.Object, proposed.Object.Size).checkPinned(pinned))
 }
 
 // MustMeasurePins reports whether [CheckPins] reads the store, because the record alone does not show that the pins fit.

@@ -116,6 +116,15 @@ func ListForks(forks map[string]string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxListed], ", "), len(names)-maxListed)
 }
 
+// NameForksIn extends an error that asks a user to delete forks: it names them, and says how their work can continue.
+func (r Record) NameForksIn(err error) error {
+	forks := r.Forks()
+	if err == nil || len(forks) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w; to continue a fork without its parent, first take a snapshot of it, and start a workspace from that; the forks are %s", err, ListForks(forks))
+}
+
 // AddPin adds the reasons in added to the pin of its checkpoint, which must have this root unless that is zero. It does not
 // check the history's budget. Errors: ErrNoCheckpoint, ErrPinLimit.
 func (r *Record) AddPin(added Pin, root pack.Digest) error {
@@ -129,9 +138,9 @@ func (r *Record) AddPin(added Pin, root pack.Digest) error {
 	case r.Drop.Pending && added.Checkpoint < r.Drop.Before:
 		return fmt.Errorf("%w: the history before the checkpoint %d is being dropped", ErrNoCheckpoint, r.Drop.Before)
 	case !pin.exists() && len(r.Pins) >= MaxPins:
-		return fmt.Errorf("%w: %d others are pinned or forked, which is the limit: unpin one, or delete its forks", ErrPinLimit, MaxPins)
+		return r.NameForksIn(fmt.Errorf("%w: %d others are pinned or forked, which is the limit: unpin one, or delete its forks", ErrPinLimit, MaxPins))
 	case len(allForks) > MaxForks:
-		return fmt.Errorf("%w for another fork: the workspace has %d, which is the limit: delete some", ErrPinLimit, MaxForks)
+		return r.NameForksIn(fmt.Errorf("%w for another fork: the workspace has %d, which is the limit: delete some", ErrPinLimit, MaxForks))
 	}
 	forks := map[string]string{}
 	maps.Copy(forks, pin.Forks)

@@ -36,7 +36,7 @@ def needs_existing_workspace(entry: Json) -> bool:
 
 
 def may_be_temporary(entry: Json) -> bool:
-    """Reports whether an entry can mount a temporary workspace. A template for a persistent one never does."""
+    """Reports whether an entry can mount a temporary workspace. A persistent fork's may continue a temporary one."""
     return needs_existing_workspace(entry) or not template_of(entry).keys().isdisjoint(("temporary", "fork"))
 
 

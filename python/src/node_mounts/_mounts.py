@@ -284,7 +284,10 @@ class Workspace(_Sized):
     snapshot: str | None = None
     """The name of the snapshot to start from."""
     fork: Checkpoint | None = None
-    """Starts from a checkpoint of the same user's workspace, without copying it. A fork is always temporary."""
+    """Starts from a checkpoint of the same user's workspace, without copying it.
+
+    A fork without a name is temporary. A fork with a name stays until you delete it, unless you pass `temporary=True`.
+    """
     empty: bool = False
     """Starts the workspace without files."""
     temporary: bool = False
@@ -329,7 +332,9 @@ class Workspace(_Sized):
         super().__post_init__()
         if not isinstance(self.name, str) or not re.fullmatch("([a-z0-9][-.a-z0-9]*)?", self.name):
             raise invalid_argument("name", "the name needs lower-case letters, digits, '-' and '.'", self.target)
-        if not (self.name or self.temporary or self.fork):
+        if self.fork and not self.name:
+            object.__setattr__(self, "temporary", True)
+        if not (self.name or self.temporary):
             raise invalid_argument("name", "the workspace has no name", self.target, "Pass one, or temporary=True.")
         if not isinstance(self.fork, Checkpoint | None):
             raise invalid_argument("fork", "the fork must be a Checkpoint", self.target)
@@ -369,6 +374,7 @@ class Workspace(_Sized):
         repository = self.repository()
         snapshot = {"name": self.snapshot, "secretName": self.secret_name}
         interval = self.save_interval
+        lifetime = {"persistent": not self.temporary or None}
         history = {
             "keepLast": self.keep_last,
             "keepHourly": self.keep_hourly,
@@ -380,7 +386,7 @@ class Workspace(_Sized):
             "empty": {} if self.empty else None,
             "image": None if self.image is None else {"reference": self.image},
             "snapshot": None if self.snapshot is None else _present(snapshot),
-            "fork": None if self.fork is None else _fork_source(self.fork),
+            "fork": None if self.fork is None else _present(_fork_source(self.fork) | lifetime),
             "temporary": self.temporary or None,
             "size": None if self.size is None else str(self.size),
             "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),

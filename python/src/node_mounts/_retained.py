@@ -73,15 +73,24 @@ async def until_deleted(api: Api, resource: Resource, o: Json, seconds: float = 
 
 
 async def refuse_while_forked(api: Api, namespace: str, parent: str, forks: Sequence[str]) -> None:
-    """Raises CheckpointPinned if the purge of a parent would wait for forks that are not being deleted."""
+    """Raises CheckpointPinned if the purge of a parent would wait for forks that are not being purged."""
     remaining = []
     for name in forks:
         with unless_not_found():
             fork = await api.get(WORKSPACES, namespace, name)
             if "deletionTimestamp" not in fork["metadata"]:
                 remaining.append(name)
+            continue
+        with suppress(ApiError):  # the purge then only waits
+            if any(_is_retained_fork(o, name) for o in await api.select(RETAINED, namespace, {"data.name": name})):
+                remaining.append(f"{name} (retained)")
     if remaining:
         raise mount_error("CheckpointPinned", f"these forks need the workspace {parent}: {', '.join(remaining)}")
+
+
+def _is_retained_fork(o: Json, name: str) -> bool:
+    is_being_purged = PURGE in o["metadata"].get("annotations", {})
+    return o["data"]["name"] == name and "fork" in o["data"].get("workspace", {}) and not is_being_purged
 
 
 async def request_purge(api: Api, retained: Json) -> None:

@@ -158,8 +158,8 @@ class Client:
         Pass a `Checkpoint` to fork that state, or a workspace's name to save and fork its current state. `target`
         defaults to where the original workspace was last mounted. `options` are passed to `Workspace`.
 
-        The fork is a temporary workspace, and its name is in the result's `workspaces`. Unmounting does not delete the
-        fork: call `delete_workspace` when you no longer need it.
+        Without a `name`, the fork is a temporary workspace, and its name is in the result's `workspaces`. Unmounting
+        does not delete the fork: call `delete_workspace` when you no longer need it.
         """
         return Mounted(*run_blocking(self._call(timeout).fork(workspace, into, name, target, user, options)), self)
 

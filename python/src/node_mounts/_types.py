@@ -304,7 +304,7 @@ class WorkspaceStatus:
     recovered: tuple[str, ...]
     """The writer IDs of changes that were recovered from lost nodes, for `Client.snapshot_workspace`."""
     temporary: bool
-    """Whether deleting the workspace always purges its files. Every fork is temporary."""
+    """Whether deleting the workspace always purges its files."""
     parent: str | None
     """For a fork, the workspace that stores the checkpoint on which the fork builds."""
     forks: tuple[str, ...]

@@ -288,7 +288,7 @@ def was_opened(o: Json) -> bool:
 
 
 def is_temporary(spec: Json) -> bool:
-    return "fork" in spec or bool(spec.get("temporary"))
+    return bool(spec.get("temporary")) or ("fork" in spec and not spec["fork"].get("persistent"))
 
 
 def pinned_numbers(o: Json) -> tuple[int, ...]:
