@@ -76,9 +76,8 @@ type Entry struct {
 type Diff struct {
 	// Changes are depth-first, and sorted by name.
 	Changes []Change `json:"changes"`
-	// Ignored is the number of further changes that [Export.Ignored] would add.
-	Ignored int `json:"ignored"`
-	// IgnoredPaths are the topmost paths of those changes. That of a directory ends with a slash.
+	// IgnoredPaths are the topmost paths of the further changes that [Export.Ignored] would add. That of a directory ends
+	// with a slash.
 	IgnoredPaths []string `json:"ignoredPaths,omitempty"`
 }
 
@@ -134,7 +133,7 @@ func (e Export) Diff(ctx context.Context) (Diff, error) {
 	}
 	options.Ignored = e.Ignored
 	changes, result, err := downloadLines[Change](ctx, e, export.Diff, options)
-	return Diff{Changes: changes, Ignored: result.Ignored, IgnoredPaths: ignoredPaths(result)}, err
+	return Diff{Changes: changes, IgnoredPaths: ignoredPaths(result)}, err
 }
 
 func ignoredPaths(result export.Result) (paths []string) {
@@ -144,16 +143,15 @@ func ignoredPaths(result export.Result) (paths []string) {
 	return paths
 }
 
-// Patch writes the changes to w as a patch for `git apply`. It returns the number of changes that were left out because
-// [Export.Ignored] is false.
-func (e Export) Patch(ctx context.Context, w io.Writer) (ignored int, _ error) {
+// Patch writes the changes to w as a patch for `git apply`.
+func (e Export) Patch(ctx context.Context, w io.Writer) error {
 	options, err := e.rangeOptions()
 	if err != nil {
-		return 0, err
+		return err
 	}
 	options.Ignored = e.Ignored
-	result, err := e.download(ctx, w, export.Patch, options)
-	return result.Ignored, err
+	_, err = e.download(ctx, w, export.Patch, options)
+	return err
 }
 
 // Archive writes all files of a directory, or of the whole mount if dir is empty, as a tar that is safe to unpack into an

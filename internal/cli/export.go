@@ -99,10 +99,7 @@ func (o *diffOptions) printChanges(ctx context.Context, op *operation, e client.
 func (o *diffOptions) printPatch(ctx context.Context, op *operation, e client.Export) error {
 	e.Ignored = o.ignored
 	e.OnIgnored = op.printIgnored
-	patch := download(func(w io.Writer) error {
-		_, err := e.Patch(ctx, w)
-		return err
-	})
+	patch := download(func(w io.Writer) error { return e.Patch(ctx, w) })
 	return patch.print(op)
 }
 

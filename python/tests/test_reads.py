@@ -67,10 +67,10 @@ def test_any_checkpoint_is_read_and_compared(either: Client, workspace: str, tmp
 
     diff = either.diff(workspace=workspace, since=first, user="ada")
     assert diff == [Change("A", HOSTILE), Change("D", "draft"), Change("M", "src/main")]
-    assert (diff.ignored, diff.ignored_paths, diff.warning) == (1, ("run.log",), None)
+    assert (diff.ignored_paths, diff.warning) == (("run.log",), None)
     assert Change("A", "run.log") in either.diff(workspace=workspace, ignored=True, user="ada")
 
-    assert either.patch(tmp_path / "patch", workspace=workspace, checkpoint=first, user="ada") == PatchSummary(0, None)
+    assert either.patch(tmp_path / "patch", workspace=workspace, checkpoint=first, user="ada") == PatchSummary(None)
     (tmp_path / "src").mkdir()
     (tmp_path / "src/main").write_text(BASE["src/main"])
     subprocess.run(["git", "apply", "patch"], cwd=tmp_path, check=True)

@@ -296,7 +296,7 @@ func (w *workspaceWorld) readChanges(filter filterOutcome, added string) {
 	if !slices.ContainsFunc(diff.Changes, func(c mounts.Change) bool { return c.Path == added || string(c.RawPath) == added }) {
 		w.t.Errorf("none of %d changes is of %q", len(diff.Changes), added)
 	}
-	_, err = export.Patch(ctx, io.Discard)
+	err = export.Patch(ctx, io.Discard)
 	must(w.t, err)
 	must(w.t, export.Tar(ctx, io.Discard, false))
 	must(w.t, export.Archive(ctx, io.Discard, ""))

@@ -27,8 +27,6 @@ const EndOfContent = -1
 type Result struct {
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"` // without a Reason, a warning for people
-	// Ignored is the number of changes that a diff or a patch has left out for lack of Options.Ignored.
-	Ignored int `json:"ignored,omitempty"`
 	// IgnoredPaths are the topmost paths of what a diff, a patch or an archive has left out. They need not be UTF-8.
 	IgnoredPaths [][]byte `json:"ignoredPaths,omitempty"`
 	// Incomplete is set if the content may differ from what Git would give. It is the part of Message that says why.

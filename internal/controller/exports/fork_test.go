@@ -53,7 +53,7 @@ func (f *fixture) forkIsRead(t *testing.T) {
 	wantFile(t, at(e, client.Checkpoint{}), "src/main", "two\n")
 	wantDiff(t, e, 1, "M src/main")
 	var patch strings.Builder
-	if _, err := e.Patch(t.Context(), &patch); !strings.Contains(patch.String(), "-two\n+attempt\n") || err != nil {
+	if err := e.Patch(t.Context(), &patch); !strings.Contains(patch.String(), "-two\n+attempt\n") || err != nil {
 		t.Errorf("the patch returned %v:\n%s", err, &patch)
 	}
 
@@ -78,7 +78,7 @@ func (f *fixture) forkOfDamagedParent(t *testing.T) {
 	save(t, series, map[string]string{"own": "own\n"})
 
 	wantDiff(t, e, 0, "A own")
-	_, err := e.Patch(t.Context(), io.Discard)
+	err := e.Patch(t.Context(), io.Discard)
 	must(t, err)
 	if names := members(t, e, false); !slices.Equal(names, []string{"own"}) {
 		t.Errorf("the tar has %q", names)
@@ -112,6 +112,6 @@ func (f *fixture) forkOfForkIsRead(t *testing.T) {
 	update(t, series, func(r *records.Record) { r.ForgetBefore(newest.Number) })
 	wantFile(t, e, "own", "own\n")
 	wantReason(t, start.File(t.Context(), io.Discard, "file"), v1alpha1.ReasonCheckpointNotFound, "started from")
-	_, err = e.Patch(t.Context(), io.Discard)
+	err = e.Patch(t.Context(), io.Discard)
 	wantReason(t, err, v1alpha1.ReasonCheckpointNotFound, "started from")
 }

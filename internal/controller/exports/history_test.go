@@ -104,8 +104,8 @@ func wantDiff(t *testing.T, e client.Export, ignored int, want ...string) {
 	for _, c := range diff.Changes {
 		changes = append(changes, c.Type+" "+c.Path)
 	}
-	if !slices.Equal(changes, want) || diff.Ignored != ignored || err != nil {
-		t.Errorf("the diff has %q and %d more, %v, want %q and %d", changes, diff.Ignored, err, want, ignored)
+	if !slices.Equal(changes, want) || len(diff.IgnoredPaths) != ignored || err != nil {
+		t.Errorf("the diff has %q and %d more, %v, want %q and %d", changes, len(diff.IgnoredPaths), err, want, ignored)
 	}
 }
 
@@ -141,9 +141,9 @@ func (f *fixture) checkpointsAreRead(t *testing.T) {
 	lastTurn.Ignored = true
 	wantDiff(t, lastTurn, 0, "M .git/HEAD", "A new", "A run.log")
 	var patch strings.Builder
-	ignored, err := since(e, first).Patch(t.Context(), &patch)
-	if !strings.Contains(patch.String(), "-one\n+two\n") || ignored != 2 || err != nil {
-		t.Errorf("the patch leaves out %d changes, %v:\n%s", ignored, err, &patch)
+	err = since(e, first).Patch(t.Context(), &patch)
+	if !strings.Contains(patch.String(), "-one\n+two\n") || err != nil {
+		t.Errorf("the patch is, after %v:\n%s", err, &patch)
 	}
 	files := slices.DeleteFunc(members(t, since(e, second), true), func(name string) bool { return strings.HasSuffix(name, "/") })
 	if !slices.Equal(files, []string{".git/HEAD", "new", "run.log"}) {
@@ -243,7 +243,7 @@ func (f *fixture) unstoredBase(t *testing.T) {
 	e.Warn = func(message string) { warnings.WriteString(message) }
 	wantFile(t, e, "new", "three\n")
 	wantReason(t, e.File(t.Context(), io.Discard, "README"), v1alpha1.ReasonExportFailed, "the base is not in the store")
-	_, err := e.Patch(t.Context(), io.Discard)
+	err := e.Patch(t.Context(), io.Discard)
 	wantReason(t, err, v1alpha1.ReasonExportFailed, "a patch needs the Git base")
 	wantNames(t, e, "", ".git", "new", "run.log", "src")
 	wantDiff(t, e, 1, "A new", "A run.log", "A src/", "A src/main")

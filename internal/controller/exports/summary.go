@@ -9,7 +9,6 @@ import (
 
 // summarize adds the summary of a diff, a patch or an archive to the result.
 func (r *read) summarize(summary diff.Summary) {
-	r.result.Ignored = summary.Git + summary.Ignored
 	for _, name := range summary.LeftOut.First {
 		r.result.IgnoredPaths = append(r.result.IgnoredPaths, []byte(name))
 	}

@@ -19,10 +19,9 @@ import (
 
 // Summary describes what a result does not show.
 type Summary struct {
-	// Git and Ignored count the changed files that the filter has left out: those in a .git, and those that Git ignores.
-	// LeftOut has their topmost paths.
-	Git, Ignored int
-	LeftOut      Paths
+	// LeftOut has the topmost paths of the changes that the filter has left out: those in a .git, and those that Git
+	// ignores.
+	LeftOut Paths
 	// Omissions are the changes that cannot be shown or applied. The result lists each.
 	Omissions int
 	// Missing are the omissions of a patch that Git's own patch may include.

@@ -27,7 +27,7 @@ func TestWithoutAnIndexTheFilesOfTheBaseAreTracked(t *testing.T) {
 	v := openView(t, upper.create(t), &base)
 	got, summary := changes(t, v.Base(), v, diff.WithoutIgnored)
 	wantLines(t, got, "M build/tracked", "A empty/", "A lib/f", "A local", "A src/keep.pyc", "M src/tracked.pyc")
-	want := diff.Summary{Git: 3, Ignored: 6, LeftOut: paths(".git/", "build/out", "new/", "node_modules/", "src/__pycache__/", "src/local", "sub/")}
+	want := diff.Summary{LeftOut: paths(".git/", "build/out", "new/", "node_modules/", "src/__pycache__/", "src/local", "sub/")}
 	wantSummary(t, summary, want)
 	got, _ = changes(t, v, v.Base(), diff.WithoutIgnored)
 	wantLines(t, got, "M build/tracked", "D empty/", "D lib/f", "D local", "D src/keep.pyc", "M src/tracked.pyc")
@@ -42,7 +42,7 @@ func TestWithoutAnIndexTheFilesOfTheBaseAreTracked(t *testing.T) {
 
 	v = openView(t, upper.create(t), nil)
 	_, summary = changes(t, v.Base(), v, diff.WithoutIgnored)
-	wantSummary(t, summary, diff.Summary{Git: 3, Ignored: 2, LeftOut: paths(".git/", "new/", "sub/")})
+	wantSummary(t, summary, diff.Summary{LeftOut: paths(".git/", "new/", "sub/")})
 }
 
 func TestADirectoryThatIsRenamedToAnIgnoredNameIsDeletedAndNamed(t *testing.T) {

@@ -19,8 +19,10 @@ type walker struct {
 	// With comparesBlobs, the walk compares what Git stores. A submodule or a nested repository is then one omission,
 	// and an unchanged file has changed if Git converts it differently.
 	comparesBlobs bool
-	// onLeftOut, unless it is nil, gets each changed path that the filter leaves out, and its topmost part that is.
+	// onLeftOut, unless it is nil, gets the changed paths that the filter leaves out, and their topmost part that is. Once
+	// a change beneath top is known, the walk enters no further directory there, unless needsMore asks for it.
 	onLeftOut func(top, name string) error
+	needsMore func(top, dir string) bool
 	indexes   *worktree.Indexes
 
 	views  *view.Comparison
@@ -82,13 +84,8 @@ func (w *walker) report(c change) error {
 	return nil
 }
 
-// leaveOut counts a change that the filter leaves out.
+// leaveOut lists a change that the filter leaves out.
 func (w *walker) leaveOut(status worktree.Status, p pair) error {
-	if status.Cause == worktree.InGit {
-		w.leftOut.Git++
-	} else {
-		w.leftOut.Ignored++
-	}
 	if status.Top != w.lastTop {
 		w.leftOut.LeftOut.add(status.Top)
 	}
@@ -255,7 +252,7 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 	}
 	s, err := w.trees.selectFrom(ctx, p)
 	isUnchangedAndLeftOut := isSame && s.isEmpty()
-	if err != nil || isUnchangedAndLeftOut {
+	if err != nil || isUnchangedAndLeftOut || w.hasNothingNew(s, p) {
 		return err
 	}
 	dir := directory{p}
@@ -288,6 +285,12 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 		}
 	}
 	return w.walk(ctx, dir)
+}
+
+// hasNothingNew reports whether a directory is left out, beneath a path that is listed already.
+func (w *walker) hasNothingNew(s selection, dir pair) bool {
+	isListed := s.isEmpty() && s.leftOut.Top == w.lastTop
+	return isListed && (w.needsMore == nil || !w.needsMore(w.lastTop, dir.displayPath()))
 }
 
 // isSameGitlink reports whether both views have a submodule or a nested repository with the same recorded commit, and

@@ -80,12 +80,12 @@ class Export:
         lines, result = await self._download_lines("diff", _ignored_option(ignored))
         changes = [Change(c["type"], _text(c, "path"), _text(c, "from") or None, c.get("reason")) for c in lines]
         self._warn(result)
-        return Diff(changes, result.get("ignored", 0), result.get("message"), _ignored_paths(result))
+        return Diff(changes, result.get("message"), _ignored_paths(result))
 
     async def patch(self, to: Output, *, ignored: bool) -> PatchSummary:
         result = await self._download_to(to, "patch", _ignored_option(ignored))
         self._warn(result)
-        return PatchSummary(result.get("ignored", 0), result.get("message"), _ignored_paths(result))
+        return PatchSummary(result.get("message"), _ignored_paths(result))
 
     async def archive(self, to: Output, path: str, *, ignored: bool) -> ArchiveSummary:
         if isinstance(to, str | os.PathLike) and Path(to).suffix.lower() in COMPRESSED_SUFFIXES:

@@ -146,22 +146,15 @@ class Change:
 class Diff(list[Change]):
     """A list of changes, in depth-first order and sorted by name."""
 
-    ignored: int
-    """The number of further changes that `ignored=True` would add."""
     warning: str | None
     """A human-readable warning, for example that the Pod may contain newer changes."""
     ignored_paths: tuple[str, ...]
     """The topmost paths of the ignored changes, such as "node_modules/". They are untrusted."""
 
     def __init__(
-        self,
-        changes: Iterable[Change] = (),
-        ignored: int = 0,
-        warning: str | None = None,
-        ignored_paths: tuple[str, ...] = (),
+        self, changes: Iterable[Change] = (), warning: str | None = None, ignored_paths: tuple[str, ...] = ()
     ) -> None:
         super().__init__(changes)
-        self.ignored = ignored
         self.warning = warning
         self.ignored_paths = ignored_paths
 
@@ -170,8 +163,6 @@ class Diff(list[Change]):
 class PatchSummary:
     """Describes the changes that were left out of a patch."""
 
-    ignored: int
-    """The number of further changes that `ignored=True` would add."""
     warning: str | None
     """A human-readable warning, for example that the patch omits a change that Git cannot apply."""
     ignored_paths: tuple[str, ...] = ()
