@@ -24,6 +24,9 @@ type Option int
 // [Workspaces.EndSandbox]. With [Workspaces.Promote], Force drops the changes of the workspace that is replaced.
 const Force Option = 1
 
+// OverwriteIgnored lets [Workspaces.Promote] drop the replaced workspace's changes to files that Git ignores.
+const OverwriteIgnored Option = 2
+
 // Delete deletes a workspace and purges its files. The purge cannot be undone. Delete does not wait, and succeeds if w
 // was already deleted.
 //

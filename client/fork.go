@@ -177,9 +177,10 @@ func (c *MountBindings) withdraw(ctx context.Context, namespace, name string) er
 // promote the fork's current state, pass the result of [Workspaces.Save]. into names the fork's parent or another fork
 // of the same checkpoint; "" means the workspace that was forked. The fork is unchanged.
 //
-// Promote fails with [v1alpha1.ReasonParentChanged] if the default diff or the Git refs of into have changed since the
-// fork started, or since its last promotion, unless into is a root filesystem or you pass [Force]. To undo a promotion,
-// rewind to the result's Previous. [Workspaces.Rewind] documents caller, the other errors and cancellation.
+// Promote fails with [v1alpha1.ReasonParentChanged] if the files or the Git refs of into have changed since the fork
+// started, or since its last promotion, unless you pass [Force] or [OverwriteIgnored]. Logs, caches and build output
+// that Git ignores do not count. To undo a promotion, rewind to the result's Previous. [Workspaces.Rewind] documents
+// caller, the other errors and cancellation.
 func (c *Workspaces) Promote(ctx context.Context, of Checkpoint, into string, caller *v1alpha1.Author, options ...Option) (Rewound, error) {
 	fork, err := c.Require(ctx, of.Namespace, of.Workspace)
 	if err != nil {
@@ -188,7 +189,7 @@ func (c *Workspaces) Promote(ctx context.Context, of Checkpoint, into string, ca
 	if fork.Spec.Fork == nil {
 		return Rewound{}, fmt.Errorf("the workspace %s is not a fork, so it cannot be promoted", fork.Name)
 	}
-	return c.rewind(ctx, cmp.Or(into, fork.Spec.Fork.Workspace), of, slices.Contains(options, Force), caller)
+	return c.rewind(ctx, cmp.Or(into, fork.Spec.Fork.Workspace), of, options, caller)
 }
 
 // checkNoForks refuses the purge of a parent if one of its forks exists and is not being deleted, or is retained. The

@@ -116,11 +116,11 @@ func newPathList(paths []string, count int64) PathList {
 // cancellation, Rewind succeeds. An error means that the rewind did not happen and never will, unless the error wraps
 // [ErrMayStillHappen] or [ErrOvertaken].
 func (c *Workspaces) Rewind(ctx context.Context, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
-	return c.rewind(ctx, to.Workspace, to, false, caller)
+	return c.rewind(ctx, to.Workspace, to, nil, caller)
 }
 
 // rewind rewinds the named workspace. With a checkpoint of another workspace, that is a promotion.
-func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, force bool, caller *v1alpha1.Author) (Rewound, error) {
+func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, options []Option, caller *v1alpha1.Author) (Rewound, error) {
 	if err := to.requireSaved(); err != nil {
 		return Rewound{}, err
 	}
@@ -129,8 +129,11 @@ func (c *Workspaces) rewind(ctx context.Context, name string, to Checkpoint, for
 	w, err := c.updateWhen(ctx, to.Namespace, name, caller, isFree, func(w *v1alpha1.Workspace) {
 		number := max(w.Spec.Rewind.Request, w.Status.Rewind.Request) + 1
 		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest}
-		if force {
+		if slices.Contains(options, Force) {
 			w.Spec.Rewind.ForceRequest = number
+		}
+		if slices.Contains(options, OverwriteIgnored) {
+			w.Spec.Rewind.OverwriteIgnoredRequest = number
 		}
 		if to.Workspace != name {
 			w.Spec.Rewind.Fork = to.Workspace

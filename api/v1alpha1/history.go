@@ -130,7 +130,7 @@ type DroppedCheckpoints struct {
 // RewindRequest replaces a workspace's files with the files of an earlier checkpoint or of a fork. The current state is
 // saved first, and the rewind adds a new checkpoint, so a second rewind can undo the first.
 //
-// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.forceRequest) ? self.forceRequest : 0) == (has(oldSelf.forceRequest) ? oldSelf.forceRequest : 0) && (has(self.dryRunRequest) ? self.dryRunRequest : 0) == (has(oldSelf.dryRunRequest) ? oldSelf.dryRunRequest : 0) && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
+// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") == (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.forceRequest) ? self.forceRequest : 0) == (has(oldSelf.forceRequest) ? oldSelf.forceRequest : 0) && self.?overwriteIgnoredRequest.orValue(0) == oldSelf.?overwriteIgnoredRequest.orValue(0) && (has(self.dryRunRequest) ? self.dryRunRequest : 0) == (has(oldSelf.dryRunRequest) ? oldSelf.dryRunRequest : 0) && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
 type RewindRequest struct {
 	// request starts a rewind when it is set higher than status.rewind.request. The rewind is finished when
 	// status.rewind.request reaches this number.
@@ -157,13 +157,19 @@ type RewindRequest struct {
 	Digest Digest `json:"digest,omitempty"`
 	// forceRequest forces the promotion if it equals request. The fork is then promoted even if this workspace has
 	// changed since the fork started, or since the fork's last promotion. Otherwise such a promotion ends with the
-	// reason ParentChanged, unless this workspace is a root filesystem. It is a number, so that a later merge patch does
-	// not inherit it.
+	// reason ParentChanged. It is a number, so that a later merge patch does not inherit it.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	ForceRequest int64 `json:"forceRequest,omitempty"`
+	// overwriteIgnoredRequest lets the promotion drop this workspace's changes to files that Git ignores, if it equals
+	// request. Other changes still refuse the promotion.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	OverwriteIgnoredRequest int64 `json:"overwriteIgnoredRequest,omitempty"`
 	// dryRunRequest makes the promotion a dry run if it equals request. That saves this workspace and checks the
 	// promotion, but replaces no file. Unless the promotion is refused, it ends with the reason DryRun.
 	//
@@ -245,8 +251,8 @@ type RewindResult struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Changed int64 `json:"changed,omitempty"`
-	// ignored counts the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
-	// those files too.
+	// ignored counts the topmost paths of the changes that the default diff leaves out, and the changes of a root
+	// filesystem that refuse no promotion. A promotion replaces those files too.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991

@@ -119,7 +119,7 @@ func newPromote() *cobra.Command {
 	var f operationFlags
 	var number int64
 	var into string
-	var force bool
+	var force, overwriteIgnored bool
 	cmd := &cobra.Command{
 		Use:   "promote FORK",
 		Short: "Give a workspace the files of one of its forks",
@@ -127,26 +127,34 @@ func newPromote() *cobra.Command {
 from. That replaces the workspace's files, and merges none. They are saved first, and promote
 prints the rewind that brings them back. The fork stays until you delete it.
 
-If the workspace's diff or Git refs have changed since the fork, or since the fork's last
-promotion, promote names them and changes nothing. Files that Git ignores, and the
-changes of a root filesystem, do not stop it: it replaces them, and lists them.
+If the workspace's files or Git refs have changed since the fork, or since the fork's last
+promotion, promote names them and changes nothing. Logs, caches and build output that Git ignores
+do not stop it, nor do files outside a root filesystem's WORKDIR: it replaces them, and lists them.
 
 A promotion is a rewind, so no process may use the workspace meanwhile: see "node-mounts rewind".`,
 		Example: `  node-mounts promote ada-fork-x7k2p
   node-mounts promote fork-of-a-fork --into ada`,
 		Args: cmdline.ArgsBetween(1, 1, "a FORK"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error { return c.promote(ctx, number, into, force) })
+			var options []client.Option
+			if force {
+				options = append(options, client.Force)
+			}
+			if overwriteIgnored {
+				options = append(options, client.OverwriteIgnored)
+			}
+			return f.changeWorkspace(cmd, args[0], func(ctx context.Context, c workspaceChange) error { return c.promote(ctx, number, into, options) })
 		},
 	}
 	addCheckpointNumberFlag(cmd, &number, "checkpoint", "`number` of one of the fork's checkpoints (default: its present state)")
 	cmd.Flags().StringVar(&into, "into", "", "`name` of the fork's parent, or of another fork of the same checkpoint (default: the workspace that was forked)")
 	cmd.Flags().BoolVar(&force, "force", false, "drop what has changed in the workspace since the fork")
+	cmd.Flags().BoolVar(&overwriteIgnored, "overwrite-ignored", false, "drop only the workspace's changes to files that Git ignores")
 	f.addWorkspaceChangeFlags(cmd)
 	return cmd
 }
 
-func (c workspaceChange) promote(ctx context.Context, number int64, into string, force bool) error {
+func (c workspaceChange) promote(ctx context.Context, number int64, into string, options []client.Option) error {
 	fork, err := c.requests.Require(ctx, c.namespace, c.name)
 	if err != nil {
 		return err
@@ -158,10 +166,6 @@ func (c workspaceChange) promote(ctx context.Context, number int64, into string,
 	of, err := c.checkpointOrSave(ctx, number)
 	if err != nil {
 		return err
-	}
-	var options []client.Option
-	if force {
-		options = append(options, client.Force)
 	}
 	promoted, err := c.requests.Promote(ctx, of, into, c.caller, options...)
 	if err != nil {

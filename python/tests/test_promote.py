@@ -61,6 +61,18 @@ def test_a_changed_parent_is_replaced_only_by_force(either: Client, family: Fami
         either.promote(family.parent, family.fork, user="ada")
 
 
+def test_an_ignored_key_is_replaced_only_on_request(either: Client, family: Family) -> None:
+    family.edit_parent(**{".gitignore": ".*\n*.log\n", ".env": "KEY=new", "server.log": "started"})
+    with pytest.raises(ParentChangedError, match=r'(?s)"\.env".*hint: .*overwrite_ignored=True') as refused:
+        either.promote(family.parent, family.fork, user="ada")
+    assert refused.value.changed == (".env", ".gitignore")
+    promoted = either.promote(family.parent, family.fork, overwrite_ignored=True, user="ada")
+    assert promoted.ignored == (".env", ".gitignore", "server.log")
+    family.edit_parent(notes="mine")
+    with pytest.raises(ParentChangedError, match="notes"):
+        either.promote(family.parent, family.fork, overwrite_ignored=True, user="ada")
+
+
 def test_only_a_named_fork_is_kept(mounts: Client, family: Family, pod: str) -> None:
     named, asked = (family.parent + suffix for suffix in ("-named", "-asked"))
     mounts.fork(family.parent, pod, name=named, target="named", user="ada")

@@ -200,7 +200,7 @@ var errComparisonWaits = errors.New("the comparison waits for other workspaces")
 // compareWithFork sets what the new promotion would overwrite. After a failure, that is the whole workspace.
 func (r *reconciler) compareWithFork(ctx context.Context, w *v1alpha1.Workspace, f *facts) (err error) {
 	timeout := time.Minute // a tenant chooses the files, and the workspace's status waits meanwhile
-	if ignoresChanges(w, f.head) {
+	if isForced(w) {
 		timeout = 15 * time.Second // the result is only reported
 	}
 	fork := f.promotion.fork
@@ -229,7 +229,8 @@ func (r *reconciler) compareWithFork(ctx context.Context, w *v1alpha1.Workspace,
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	f.promotion.overwritten, err = checkpoints.FindOverwritten(ctx,
-		checkpoints.Ref{Series: r.SeriesOf(w), Head: &f.head}, checkpoints.Ref{Series: r.SeriesOf(fork.object), Head: &fork.head})
+		checkpoints.Ref{Series: r.SeriesOf(w), Head: &f.head}, checkpoints.Ref{Series: r.SeriesOf(fork.object), Head: &fork.head},
+		protectionOf(w, f.head))
 	return err
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -42,7 +43,7 @@ func (p *planner) checkPromotion() (isDecided bool, refusal error) {
 	if !hasEnded {
 		return false, nil
 	}
-	onlyReports := ignoresChanges(p.w, p.head)
+	onlyReports := isForced(p.w)
 	switch {
 	case saveErr != nil && onlyReports: // the rewind's own save may still succeed
 		p.promotion.overwritten = unknownChanges()
@@ -68,10 +69,16 @@ func (p *planner) checkPromotion() (isDecided bool, refusal error) {
 	return true, nil
 }
 
-// ignoresChanges reports whether a promotion replaces the workspace's changes. Nearly every command changes a root.
-func ignoresChanges(w *v1alpha1.Workspace, head records.Record) bool {
-	isRoot := w.Status.Target == rootfs.Target && head.Base.Kind == grant.KindImage
-	return w.Spec.Rewind.ForceRequest == w.Spec.Rewind.Request || isRoot
+// isForced reports whether a promotion replaces all of the workspace's changes.
+func isForced(w *v1alpha1.Workspace) bool { return w.Spec.Rewind.ForceRequest == w.Spec.Rewind.Request }
+
+// protectionOf returns which changes refuse the promotion, or are reported as changed if it is forced.
+func protectionOf(w *v1alpha1.Workspace, head records.Record) diff.Protection {
+	return diff.Protection{
+		OverwritesIgnored: isForced(w) || w.Spec.Rewind.OverwriteIgnoredRequest == w.Spec.Rewind.Request,
+		IsRoot:            w.Status.Target == rootfs.Target && head.Base.Kind == grant.KindImage,
+		WorkingDir:        head.WorkingDir,
+	}
 }
 
 // unknownChanges names the whole workspace.

@@ -18,7 +18,7 @@ import (
 // what a promotion of that fork would therefore drop. Both refs need their Head.
 //
 // Errors: ErrNoCheckpoint if that state is no longer kept, and those of [OpenBases] and of package diff.
-func FindOverwritten(ctx context.Context, workspace, fork Ref) (found records.Overwritten, _ error) {
+func FindOverwritten(ctx context.Context, workspace, fork Ref, rules diff.Protection) (found records.Overwritten, _ error) {
 	if !workspace.Head.Newest().Exists() {
 		return found, nil
 	}
@@ -47,7 +47,7 @@ func FindOverwritten(ctx context.Context, workspace, fork Ref) (found records.Ov
 	if err != nil {
 		return found, err
 	}
-	leftOut, err := diff.Edits(ctx, from, to, found.Changed.Add)
+	leftOut, err := diff.Edits(ctx, from, to, rules, found.Changed.Add)
 	for _, name := range leftOut.First {
 		found.Ignored.Add(name)
 	}

@@ -16,29 +16,73 @@ import (
 
 // Edits reports what to would lose if it were replaced by a state that descends from from.
 //
-// It calls changed with each path of the default diff, and with each Git ref that has another value, as in
-// ".git/refs/heads/main". It returns the topmost paths of all that the default diff leaves out.
-func Edits(ctx context.Context, from, to *view.View, changed func(path string)) (leftOut Paths, _ error) {
-	refs := refComparer{from: from, to: to, changed: changed}
-	w := walker{findsRenames: true, indexes: &worktree.Indexes{}}
-	w.emit = func(c change) error {
-		if !c.isInDeletedDir {
-			changed(c.Path)
-		}
-		return nil
-	}
-	w.onLeftOut = func(top, name string) error {
-		if path.Base(top) == ".git" { // a repository in an ignored directory is ignored with its refs
-			return refs.compareFile(ctx, top, name)
-		}
-		if w.trees.to.LacksIndex { // the file may be tracked
-			changed(name)
-		}
-		return nil
-	}
+// It calls changed for what the rules protect: each path of the default diff, each Git ref that has another value, as in
+// ".git/refs/heads/main", and the topmost path of ignored files. It returns the topmost paths of all that the default
+// diff leaves out, and the changes that the rules do not protect.
+func Edits(ctx context.Context, from, to *view.View, rules Protection, changed func(path string)) (Paths, error) {
+	w := &walker{findsRenames: true, indexes: &worktree.Indexes{}}
+	e := editFinder{rules: rules, walker: w, changed: changed}
+	e.refs = refComparer{from: from, to: to, changed: e.report}
+	w.emit, w.onLeftOut, w.needsMore = e.onChange, e.onLeftOut, e.needsMore
 	err := w.run(ctx, from, to, WithoutIgnored)
+	for _, name := range e.unprotected.First {
+		w.leftOut.LeftOut.add(name)
+	}
+	w.leftOut.LeftOut.Count += e.unprotected.Count - len(e.unprotected.First)
 	return w.leftOut.LeftOut, err
 }
+
+// editFinder is the state of one call of Edits.
+type editFinder struct {
+	rules   Protection
+	walker  *walker
+	refs    refComparer
+	changed func(path string)
+
+	unprotected Paths
+	// reportedTop is the last ignored path that was passed to changed.
+	reportedTop string
+}
+
+func (e *editFinder) report(name string) {
+	if e.rules.protects(name) {
+		e.changed(name)
+	} else {
+		e.unprotected.add(name)
+	}
+}
+
+func (e *editFinder) onChange(c change) error {
+	isNewDirInRoot := e.rules.IsRoot && c.Type == view.Added && c.isDir() // its files decide
+	if !c.isInDeletedDir && !isNewDirInRoot {
+		e.report(c.Path)
+	}
+	return nil
+}
+
+func (e *editFinder) onLeftOut(ctx context.Context, top, name string) error {
+	switch {
+	case isDotGit(top): // a repository in an ignored directory is ignored with its refs
+		return e.refs.compareFile(ctx, top, name)
+	case e.walker.trees.to.LacksIndex: // the file may be tracked
+		e.report(name)
+	case top != e.reportedTop && e.rules.protectsIgnored(top, name):
+		e.reportedTop = top
+		e.changed(top)
+	}
+	return nil
+}
+
+func (e *editFinder) needsMore(top, dir string) bool {
+	if isDotGit(top) {
+		return dir != top+"objects/"
+	}
+	mayLeadToWorkingDir := e.rules.IsRoot && strings.HasPrefix(e.rules.workingDirPrefix(), dir)
+	mayBeProtected := mayLeadToWorkingDir || e.rules.protectsIgnored(top, dir)
+	return e.walker.trees.to.LacksIndex || top != e.reportedTop && mayBeProtected
+}
+
+func isDotGit(top string) bool { return path.Base(top) == ".git" }
 
 // refFile matches the paths in a .git that store refs. The first group is the directory of a submodule or a worktree.
 var refFile = regexp.MustCompile(`(?s)^((?:modules|worktrees)/.+?/)?(HEAD|packed-refs|reftable/tables\.list|refs/.+)$`)

@@ -1,6 +1,7 @@
 package diff_test
 
 import (
+	"os"
 	"strings"
 	"testing"
 
@@ -8,9 +9,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
 )
 
-func edits(t *testing.T, from, to *view.View) (changed, ignored []string) {
+func edits(t *testing.T, from, to *view.View, rules diff.Protection) (changed, ignored []string) {
 	t.Helper()
-	leftOut, err := diff.Edits(t.Context(), from, to, func(path string) { changed = append(changed, path) })
+	leftOut, err := diff.Edits(t.Context(), from, to, rules, func(path string) { changed = append(changed, path) })
 	check(t, err)
 	return changed, leftOut.First
 }
@@ -48,9 +49,50 @@ func TestEditsAreTheDefaultDiffAndTheValuesOfRefs(t *testing.T) {
 			shell(t, dir, "cp -a "+origin+"/app/. .; "+c.before)
 			from := openView(t, dir, &base)
 			shell(t, dir, c.between)
-			changed, ignored := edits(t, from, openView(t, dir, &base))
+			changed, ignored := edits(t, from, openView(t, dir, &base), diff.Protection{})
 			wantLines(t, changed, strings.Fields(c.changed)...)
 			wantLines(t, ignored, strings.Fields(c.ignored)...)
 		})
+	}
+}
+
+func TestProtectedEdits(t *testing.T) {
+	base := save(t, files{".gitignore": "*.log\n.env\n/data/\n/dist/\nnode_modules/\n", "app/main": "", "app/build/script": "", "tmp/a": "", "etc/a": ""}.create(t))
+	const server = "put dist/a.js server.log node_modules/.vite/deps/a.js node_modules/a/.cache/b; "
+	const serverPaths = "dist/ node_modules/ server.log"
+	root := func(dir string) diff.Protection { return diff.Protection{IsRoot: true, WorkingDir: dir} }
+	for _, c := range []struct {
+		rules                     diff.Protection
+		between, changed, ignored string
+	}{
+		{diff.Protection{}, server, "", serverPaths},
+		{diff.Protection{}, server + "put node_modules/z/index.js", "node_modules/", serverPaths},
+		{diff.Protection{}, "put .env app/build/.env", ".env app/build/.env", ".env app/build/.env"},
+		{diff.Protection{}, "put data/a.log data/b/c.db data/d/e", "data/", "data/"},
+		{diff.Protection{OverwritesIgnored: true}, "put .env data/db notes", "notes", ".env data/"},
+		{root("/app/"), "put app/new/main app/build/script app/a/__pycache__/b app2/a etc/b data/db", "app/build/script app/new/main", "data/ app/a/__pycache__/b app2/a etc/b"},
+		{root("/app"), "put app/.env .env", "app/.env", ".env app/.env"},
+		{root("/data/z/app"), "put data/a data/z/app/main", "data/", "data/"},
+		{root("/tmp"), "put tmp/b", "tmp/b", ""},
+		{root(""), "put tmp/b etc/b root/.bash_history", "etc/b", "root/.bash_history tmp/b"},
+	} {
+		t.Run(c.between, func(t *testing.T) {
+			dir := t.TempDir()
+			from := openView(t, dir, &base)
+			shell(t, dir, `put() { for f; do mkdir -p "$(dirname "$f")"; echo new >"$f"; done; }; `+c.between)
+			changed, ignored := edits(t, from, openView(t, dir, &base), c.rules)
+			wantLines(t, changed, strings.Fields(c.changed)...)
+			wantLines(t, ignored, strings.Fields(c.ignored)...)
+		})
+	}
+}
+
+func TestTheReferenceListsWhatIsNotProtected(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference/workspaces.md")
+	check(t, err)
+	for pattern := range strings.FieldsSeq(diff.LogsAndCaches + " " + diff.BuildOutput + " " + diff.ScratchDirs) {
+		if !strings.Contains(string(page), "`"+pattern+"`") {
+			t.Errorf("the page lacks %s", pattern)
+		}
 	}
 }

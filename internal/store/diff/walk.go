@@ -21,7 +21,7 @@ type walker struct {
 	comparesBlobs bool
 	// onLeftOut, unless it is nil, gets the changed paths that the filter leaves out, and their topmost part that is. Once
 	// a change beneath top is known, the walk enters no further directory there, unless needsMore asks for it.
-	onLeftOut func(top, name string) error
+	onLeftOut func(ctx context.Context, top, name string) error
 	needsMore func(top, dir string) bool
 	indexes   *worktree.Indexes
 
@@ -85,7 +85,7 @@ func (w *walker) report(c change) error {
 }
 
 // leaveOut lists a change that the filter leaves out.
-func (w *walker) leaveOut(status worktree.Status, p pair) error {
+func (w *walker) leaveOut(ctx context.Context, status worktree.Status, p pair) error {
 	if status.Top != w.lastTop {
 		w.leftOut.LeftOut.add(status.Top)
 	}
@@ -93,7 +93,7 @@ func (w *walker) leaveOut(status worktree.Status, p pair) error {
 	if w.onLeftOut == nil {
 		return nil
 	}
-	return w.onLeftOut(status.Top, p.displayPath())
+	return w.onLeftOut(ctx, status.Top, p.displayPath())
 }
 
 func (w *walker) walk(ctx context.Context, dir directory) error {
@@ -200,7 +200,7 @@ func (w *walker) compareFiles(ctx context.Context, dir directory, p pair) (err e
 		}
 	}
 	if s.leftOut.Cause != worktree.NotLeftOut {
-		if err := w.leaveOut(s.leftOut, p); err != nil || s.isEmpty() {
+		if err := w.leaveOut(ctx, s.leftOut, p); err != nil || s.isEmpty() {
 			return err
 		}
 	}
@@ -272,7 +272,7 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 	case why != "" && isShown:
 		return w.report(parent.omission(p, why))
 	case why != "":
-		return w.leaveOut(s.leftOut, p)
+		return w.leaveOut(ctx, s.leftOut, p)
 	case !p.hasBoth():
 		return w.addOrDelete(ctx, parent, dir, isShown)
 	}

@@ -14,7 +14,8 @@ const ParentChangedPrefix = "the promotion would drop what has changed in the wo
 
 // Overwritten is what a workspace has gained since the state that a fork knows. A promotion drops it.
 type Overwritten struct {
-	// Changed are the paths of the default diff, and the Git refs. Ignored are the topmost paths of all other changes.
+	// Changed are the paths and Git refs that refuse a promotion. Ignored are the topmost paths of what the default diff
+	// leaves out, and the other changes of a root filesystem.
 	Changed Paths `json:"changed,omitzero"`
 	Ignored Paths `json:"ignored,omitzero"`
 }

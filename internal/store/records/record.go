@@ -56,6 +56,8 @@ type Record struct {
 
 	// Base identifies what the checkpoints apply to. That of an image has its digest.
 	Base grant.Base `json:"base,omitzero"`
+	// WorkingDir is the WORKDIR of the image, if the last writer has mounted the workspace as a root filesystem.
+	WorkingDir string `json:"working_dir,omitempty"`
 	// Git is the checkout of a Git base, once that is stored. Snapshot is the base snapshot, which lies above the base.
 	Git      Layer `json:"git,omitzero"`
 	Snapshot Layer `json:"snapshot,omitzero"`

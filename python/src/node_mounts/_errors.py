@@ -211,7 +211,7 @@ _REMEDIES = REMEDIES | {
     "WorkspaceRequired": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
     " image= or snapshot=. For a root, pass Root(image=..., temporary=True). That starts without the present changes.",
     "ParentChanged": "Call fork() again, and apply the first fork's patch() there. To drop the workspace's changes"
-    " instead, pass force=True.",
+    " instead, pass force=True. If Git ignores all of them, overwrite_ignored=True is enough.",
     "RequestCanceled": "Repeat the call if you still need it.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Pass that size=, or remove the cause in the"
     " message, call unmount(), and mount it again.",

@@ -36,6 +36,13 @@ MAX_PINS = 16
 # A Workspace whose status shows the success of a rewind, and the result of `Export.promotion` or an empty object.
 _Outcome = tuple[Json, Json]
 
+# The fields of spec.rewind that are true if they equal its request.
+_NUMBERED_FLAGS = ("forceRequest", "overwriteIgnoredRequest", "dryRunRequest")
+
+
+def promotion_overrides(force: bool, overwrite_ignored: bool) -> Json:
+    return {"forceRequest": bool(force) or None, "overwriteIgnoredRequest": bool(overwrite_ignored) or None}
+
 
 class History:
     """The part of one call that changes the history of a workspace."""
@@ -74,12 +81,13 @@ class History:
         o = await self._workspaces.get(workspace, user)
         return _rewound(*await self._rewind(o, _select(o, checkpoint, "checkpoint")))
 
-    async def promote(self, workspace: str, fork: Checkpoint | str, force: bool, user: str | None) -> Rewound:
-        return _rewound(*await self._promote(workspace, fork, {"forceRequest": bool(force) or None}, user))
+    async def promote(self, workspace: str, fork: Checkpoint | str, overrides: Json, user: str | None) -> Rewound:
+        """`overrides` is a result of `promotion_overrides`."""
+        return _rewound(*await self._promote(workspace, fork, overrides, user))
 
-    async def check_promotion(self, workspace: str, fork: Checkpoint, force: bool, user: str | None) -> None:
+    async def check_promotion(self, workspace: str, fork: Checkpoint, overrides: Json, user: str | None) -> None:
         """Raises what the controller would refuse `promote` with, and replaces no file."""
-        await self._promote(workspace, fork, {"forceRequest": bool(force) or None, "dryRunRequest": True}, user)
+        await self._promote(workspace, fork, overrides | {"dryRunRequest": True}, user)
 
     async def _promote(self, workspace: str, fork: Checkpoint | str, options: Json, user: str | None) -> _Outcome:
         o = await self._workspaces.get(workspace, user)
@@ -99,7 +107,7 @@ class History:
         return await self.save(qualified(namespace, name), None, user)
 
     async def _rewind(self, o: Json, target: Json) -> _Outcome:
-        earlier_fields = ("fork", "digest", "forceRequest", "dryRunRequest", "cancel")
+        earlier_fields = ("fork", "digest", "cancel", *_NUMBERED_FLAGS)
         rewind = _Request("rewind", dict.fromkeys(earlier_fields) | target)
         try:
             o = await self._until_ended(o, rewind)
@@ -282,7 +290,7 @@ class _Request:
         self._arguments = arguments
 
     def fields(self) -> Json:
-        numbered = {key: self.number for key in ("forceRequest", "dryRunRequest") if self._arguments.get(key)}
+        numbered = {key: self.number for key in _NUMBERED_FLAGS if self._arguments.get(key)}
         return self._arguments | numbered | {"request": self.number}
 
     def number_in(self, o: Json, part: str) -> int:

@@ -14,6 +14,7 @@ from kubernetes import client, config
 from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, Repeated, T, response_error, with_headers
 from ._errors import NodeMountsError, api_error
 from ._export import MAX_READ_BYTES
+from ._history import promotion_overrides
 from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
@@ -223,6 +224,7 @@ class Client:
         fork: Checkpoint | str,
         *,
         force: bool = False,
+        overwrite_ignored: bool = False,
         user: str | None = None,
         timeout: float = 600,
     ) -> Rewound:
@@ -231,12 +233,15 @@ class Client:
         Pass the fork's name to save and promote its current state, or pass a `Checkpoint` of the fork. The fork is not
         deleted. To undo the promotion, rewind to the result's `previous`.
 
-        Raises `ParentChangedError` if the workspace's diff or Git refs have changed since the fork, or since the fork's
-        last promotion. With `force=True`, and in a root, the call drops those changes, and the result names them.
+        Raises `ParentChangedError` if the workspace's files or Git refs have changed since the fork, or since the
+        fork's last promotion. Logs, caches and build output that Git ignores do not count, and in a root only the
+        image's WORKDIR does. `force=True` drops all changes, and `overwrite_ignored=True` those to files that Git
+        ignores. The result names them.
 
         Raises `WorkspaceBusyError` if a process uses the mount. `rewind` describes timeouts and gVisor.
         """
-        return run_blocking(self._call(timeout).history.promote(workspace, fork, force, user))
+        overrides = promotion_overrides(force, overwrite_ignored)
+        return run_blocking(self._call(timeout).history.promote(workspace, fork, overrides, user))
 
     def pin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120

@@ -105,12 +105,12 @@ class Rewound:
     stopped: tuple[Process, ...] = ()
     """The processes that were terminated because of `stop_processes=True`."""
     changed: tuple[str, ...] = ()
-    """The files and Git refs whose changes a promotion has dropped, as with `force=True` or in a root.
+    """The files and Git refs whose changes a promotion has dropped, as with `force=True`.
 
     `previous` still contains them. A path with special characters is quoted, and "./" means that they are unknown.
     """
     ignored: tuple[str, ...] = ()
-    """The topmost ignored paths, such as a log or ".git/", whose changes a promotion has dropped."""
+    """The other paths whose changes a promotion has dropped, such as a log, ".git/", or a root's "tmp/cache"."""
     unlisted: int = 0
     """The number of further paths. `changed` and `ignored` each list at most 20, or none if their export fails."""
 

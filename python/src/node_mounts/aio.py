@@ -11,6 +11,7 @@ from kubernetes_asyncio.client import ApiClient
 from ._async_transport import AsyncTransport
 from ._errors import NodeMountsError
 from ._export import MAX_READ_BYTES
+from ._history import promotion_overrides
 from ._mounts import Mount
 from ._operations import Operations, Result, note_failed_unmount
 from ._scope import Scope, default_namespace
@@ -174,6 +175,7 @@ class AsyncClient:
         fork: Checkpoint | str,
         *,
         force: bool = False,
+        overwrite_ignored: bool = False,
         user: str | None = None,
         timeout: float = 600,
     ) -> Rewound:
@@ -181,7 +183,8 @@ class AsyncClient:
 
         See `Client.promote` for details.
         """
-        return await self._call(timeout).history.promote(workspace, fork, force, user)
+        overrides = promotion_overrides(force, overwrite_ignored)
+        return await self._call(timeout).history.promote(workspace, fork, overrides, user)
 
     async def pin(
         self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120

@@ -174,6 +174,7 @@ func (c *Copy) openLower(ctx context.Context, r Request, rec Record) (lowerLayer
 	}
 	rec.PinnedDir, rec.SnapshotDir = opened.PinnedDir, opened.Snapshot.Dir
 	rec.BaseKey, rec.BaseDir = opened.Base.ContentID, opened.Base.Dir
+	rec.WorkingDir = opened.Base.WorkingDir
 	return lowerLayers{Record: rec, base: opened.Base, ids: r.IDs}, nil
 }
 

@@ -69,6 +69,8 @@ type Record struct {
 	Extra int64 `json:"extra,omitempty"`
 	// Holder keeps the base on the node, if that is a container image.
 	Holder holder.Ref `json:"holder,omitzero"`
+	// WorkingDir is the image's WORKDIR, if the copy is a root filesystem.
+	WorkingDir string `json:"working_dir,omitempty"`
 	// Loss is what the workspace lacked when this copy opened it.
 	Loss grant.Loss `json:"loss,omitzero"`
 }

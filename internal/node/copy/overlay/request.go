@@ -68,13 +68,15 @@ type Base struct {
 	Hooks
 }
 
-// Hooks adapt a copy to the content of its base. Each may be nil.
+// Hooks adapt a copy to the content of its base. Each may be the zero value.
 type Hooks struct {
 	// BeforeMount is called with the directories of the base and the snapshot before each mount of the overlay.
 	BeforeMount func(layers ...string)
 	// InitLayer is called before each mount of the overlay, and fills the empty directory dir. That becomes the layer
 	// above the directory base. It is not one of the copy's changes, so nothing saves it.
 	InitLayer func(dir, base string) error
+	// WorkingDir is kept in the copy's Record.
+	WorkingDir string
 	// Init is called with the root of a new copy of the bare base, and with its owner as the node sees it there.
 	Init func(dir string, owner grant.Owner) error
 }

@@ -221,7 +221,7 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	w.imageVersion = draft.Version() // after a failure, the node keeps the image again
 
 	timing.Enter(ctx, timing.Commit)
-	head, err := offer.Lock(ctx, w.copy.Record().Base)
+	head, err := offer.Lock(ctx, w.copy.Record())
 	if err != nil {
 		return nil, explainOpen(name, err)
 	}

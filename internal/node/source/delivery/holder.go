@@ -103,6 +103,7 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 		mount.ContentID = grant.PinImage(g.Source(), digest)
 		if g.Target() == rootfs.Target {
 			mount.CopyHooks.InitLayer = d.initLayer(digest)
+			mount.CopyHooks.WorkingDir = d.workingDir(digest, mount.Detached)
 		}
 	}
 	mount.Done = func(attached bool) {

@@ -2,9 +2,12 @@ package delivery
 
 import (
 	"errors"
+	"io/fs"
+	"path"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/source/image"
 )
 
@@ -17,6 +20,24 @@ func (d *Holder) initLayer(digest string) func(dir, base string) error {
 		}
 		return image.WriteInitLayer(dir, base, config)
 	}
+}
+
+// workingDir returns the WORKDIR of a mounted image. It returns "" if a symlink leads to that directory, because the
+// directory's changes then have other paths.
+func (d *Holder) workingDir(digest string, mount mnt.Detached) string {
+	config, _ := d.ContentStores.Config(digest) // initLayer reports the error
+	root, err := mount.Root()
+	if err != nil {
+		return ""
+	}
+	defer root.Close()
+	name := path.Join("/", config.WorkingDir)
+	dir, err := root.Open(name[1:])
+	dir.Close()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return ""
+	}
+	return name
 }
 
 // explainImageConfig refuses the root. Without the image's PATH, commands would silently run other programs.

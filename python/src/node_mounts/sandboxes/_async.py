@@ -154,6 +154,7 @@ class AsyncSandbox(SdkSandbox):
         *,
         target: str | None = None,
         force: bool = False,
+        overwrite_ignored: bool = False,
         stop_processes: bool = False,
         timeout: float = 600,
     ) -> Rewound:
@@ -162,7 +163,7 @@ class AsyncSandbox(SdkSandbox):
         See `Sandbox.promote` for details.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
-        return await rewind.to_fork(winner, target, force)
+        return await rewind.to_fork(winner, target, force, overwrite_ignored)
 
     async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.

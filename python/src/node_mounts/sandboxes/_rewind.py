@@ -4,10 +4,12 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from .._checkpoints import find_checkpoint
 from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error, warn
+from .._history import promotion_overrides
 from .._input import deadline_after
 from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
@@ -50,7 +52,7 @@ class Rewind:
             lambda _: self._call().history.rewind(workspace, checkpoint, session.user),
         )
 
-    async def to_fork(self, winner: Any, target: str | None, force: bool) -> Rewound:
+    async def to_fork(self, winner: Any, target: str | None, force: bool, overwrite_ignored: bool) -> Rewound:
         if not hasattr(winner, "_session"):
             raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
         session = self._session
@@ -59,11 +61,12 @@ class Rewind:
         target = session.target_of(target)
         workspace = session.workspace_at(target)
         fork = await winner._session.checkpoint(None, target, self._remaining())
+        overrides = partial(promotion_overrides, overwrite_ignored=overwrite_ignored)
         promoted = await self._run(
             target,
-            lambda: self._call().history.check_promotion(workspace, fork, force, session.user),
+            lambda: self._call().history.check_promotion(workspace, fork, overrides(force), session.user),
             # What a process writes when it is ended must not refuse the promotion. The undo has those files.
-            lambda has_stopped: self._call().history.promote(workspace, fork, force or has_stopped, session.user),
+            lambda stopped: self._call().history.promote(workspace, fork, overrides(force or stopped), session.user),
         )
         for other in sorted(others):  # the winner's end deletes their forks
             if await self._has_more_work(winner._session, other):

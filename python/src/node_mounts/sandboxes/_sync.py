@@ -173,6 +173,7 @@ class Sandbox(SdkSandbox):
         *,
         target: str | None = None,
         force: bool = False,
+        overwrite_ignored: bool = False,
         stop_processes: bool = False,
         timeout: float = 600,
     ) -> Rewound:
@@ -180,14 +181,16 @@ class Sandbox(SdkSandbox):
 
         `winner` keeps running. To undo the promotion, rewind to the result's `previous`.
 
-        Raises `ParentChangedError` if the workspace's diff or Git refs have changed since the fork, or since the fork's
-        last promotion. With `force=True`, and in a root, the call drops those changes, and the result names them.
+        Raises `ParentChangedError` if the workspace's files or Git refs have changed since the fork, or since the
+        fork's last promotion. Logs, caches and build output that Git ignores do not count, and in a root only the
+        image's WORKDIR does. `force=True` drops all changes, and `overwrite_ignored=True` those to files that Git
+        ignores. The result names them.
 
         Raises `WorkspaceBusyError` if processes use the workspace. With `stop_processes=True`, the call terminates
         those processes instead, once it has checked for changes.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
-        return run_blocking(rewind.to_fork(winner, target, force))
+        return run_blocking(rewind.to_fork(winner, target, force, overwrite_ignored))
 
     def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.

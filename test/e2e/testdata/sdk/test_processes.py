@@ -39,11 +39,10 @@ def test_an_unsaved_edit_refuses_a_promotion_before_any_process_ends(sandbox):
     fork = sandbox.fork()
     output(sandbox, "echo mine >notes")
     server = background(sandbox, "trap 'echo last >state; exit' TERM")
-    if not IS_ROOT:
-        with pytest.raises(ParentChangedError, match='"notes"'):
-            sandbox.promote(fork, stop_processes=True)
-        assert exists(sandbox, server)
-        output(sandbox, "rm notes")
+    with pytest.raises(ParentChangedError, match='notes"'):
+        sandbox.promote(fork, stop_processes=True)
+    assert exists(sandbox, server)
+    output(sandbox, "rm notes")
     promoted = sandbox.promote(fork, stop_processes=True)
     fork.terminate()
     assert promoted.stopped[0].pid == server

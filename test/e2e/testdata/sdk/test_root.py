@@ -71,7 +71,8 @@ def test_a_root_is_resumed_forked_and_rewound(sandboxes, ada):
     output(fork, "echo forked >/var/db/table")
     assert changes(fork) == ["M var/db/table"]
     pod = sandbox.get_pod_name()
-    sandbox.promote(fork)
+    output(sandbox, "echo outside the WORKDIR >/etc/note")
+    assert "etc/note" in sandbox.promote(fork).ignored
     fork.terminate()
     assert output(sandbox, f"{OWNERS}; cat /var/db/table /etc/hostname") == f"{owners}\nforked\n{pod}"
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -101,7 +102,7 @@ func (o *Offer) Loss() grant.Loss { return o.loss }
 
 // Lock commits the record that gives the writer the workspace. It fails with records.ErrConflict if another writer has
 // locked or saved the workspace since the offer.
-func (o *Offer) Lock(ctx context.Context, base grant.Base) (*Head, error) {
+func (o *Offer) Lock(ctx context.Context, prepared overlay.Record) (*Head, error) {
 	locked, err := o.store.series(o.writer).Update(ctx, func(r *records.Record) error {
 		switch {
 		case r.IsLockedBy(o.writer.ID): // through a commit whose result was lost
@@ -111,7 +112,7 @@ func (o *Offer) Lock(ctx context.Context, base grant.Base) (*Head, error) {
 		case !o.stillHoldsFor(*r):
 			return records.ErrConflict
 		}
-		r.Base = base
+		r.Base, r.WorkingDir = prepared.Base, prepared.WorkingDir
 		return o.open(r)
 	})
 	if err != nil {
