@@ -142,10 +142,11 @@ func (p *planner) planOwnership() {
 	isMarked := !p.head.DeletedAt.IsZero() || p.head.SetAside
 	isWronglyMarked := isMarked && p.w.DeletionTimestamp == nil
 	p.record = withSettings(p.head, p.w)
+	discardsCopy := p.record.DiscardFailed(p.w.Spec.Discard)
 	switch {
 	case !p.ownsHead(), isWronglyMarked:
 		p.require(reclaim)
-	case p.record.Object != p.head.Object, p.record.Keep != p.head.Keep:
+	case p.record.Object != p.head.Object, p.record.Keep != p.head.Keep, discardsCopy:
 		p.require(recordSettings)
 	}
 }

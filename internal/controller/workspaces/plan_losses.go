@@ -90,6 +90,10 @@ func describeLoss(w *v1alpha1.Workspace, head records.Record) string {
 		from = "the save of " + last.Checkpoint.SavedAt.UTC().Format(time.RFC3339)
 	}
 	loss := fmt.Sprintf(", without any later changes: the Pod %s on the node %s (writer %s) did not store them; if its node returns, status.recovered lists them", last.From.Pod, last.From.Node, last.From.ID)
+	if last.Failed {
+		loss = fmt.Sprintf(", without any later changes: the filesystem of its copy on the node %s was damaged; status.recovered lists what that node can still read, "+
+			"and it keeps the copy until that is stored or spec.discard lists %s", last.From.Node, last.From.ID)
+	}
 	if last.Damage.Exists() {
 		loss = fmt.Sprintf(" without %d damaged files, such as %.500s", last.Damage.Count, strings.Join(last.Damage.Files, ", "))
 	}

@@ -108,13 +108,19 @@ func SetCapacity(minor uint32) error {
 // sysfsDir returns the directory in sysfs of the loop device with this minor number.
 func sysfsDir(minor uint32) string { return fmt.Sprintf("/sys/dev/block/%d:%d", Major, minor) }
 
+// Name returns the name of the loop device with this minor number, such as "loop3".
+func Name(minor uint32) (string, error) {
+	link, err := os.Readlink(sysfsDir(minor))
+	return filepath.Base(link), err
+}
+
 // openDevice opens the loop device with this minor number.
 func openDevice(minor uint32) (*os.File, error) {
-	link, err := os.Readlink(sysfsDir(minor))
+	name, err := Name(minor)
 	if err != nil {
 		return nil, err
 	}
-	return openNode("/dev/"+filepath.Base(link), unix.S_IFBLK, func() (uint64, error) { return unix.Mkdev(Major, minor), nil })
+	return openNode("/dev/"+name, unix.S_IFBLK, func() (uint64, error) { return unix.Mkdev(Major, minor), nil })
 }
 
 // deviceNumber returns the device number of loopN. Its minor is not N if the driver has max_part set.

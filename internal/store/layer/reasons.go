@@ -4,10 +4,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
 )
 
-// The reasons for omissions. A save reports only the first two.
+// The reasons for omissions. A save reports only the first three.
 const (
 	PathTooLong  Reason = format.PathTooLong
 	Device       Reason = "it is a device"
+	Corrupt      Reason = "the node's filesystem cannot read it"
 	Unreadable   Reason = "the owner cannot read an entry of this directory"
 	HiddenSource Reason = "its files come from a directory that the owner cannot read"
 	SpecialFile  Reason = "it is a FIFO or a socket"

@@ -248,6 +248,10 @@ type Takeover struct {
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 	// Damage is what it left out, if its user has accepted that. Otherwise From had not released the workspace.
 	Damage Damage `json:"damage,omitzero"`
+	// Failed is true if From has given the workspace up, because the filesystem of its copy is damaged. Discarded then lets
+	// the node delete a copy that it cannot store.
+	Failed    bool `json:"failed,omitempty"`
+	Discarded bool `json:"discarded,omitempty"`
 	// Resumed is true once a writer has mounted the workspace after the takeover, and so has reported the loss to its Pod.
 	Resumed bool `json:"resumed,omitempty"`
 }
@@ -317,6 +321,28 @@ func (r *Record) Open(w Writer, takeover string) bool {
 	r.Released = false
 	r.ControllerLock = ""
 	return true
+}
+
+// Abandon takes an open workspace from its writer, whose copy has failed, and releases it. To older releases, that looks
+// like a takeover by a writer that has saved nothing.
+func (r *Record) Abandon() {
+	successor := r.Writer
+	successor.ID += "-failed"
+	r.Open(successor, r.Writer.ID)
+	r.Takeovers[len(r.Takeovers)-1].Failed = true
+	r.Released = true
+}
+
+// DiscardFailed marks the failed copies of these writers as discarded, and reports whether that has changed r.
+func (r *Record) DiscardFailed(writers []string) (hasChanged bool) {
+	r.Takeovers = slices.Clone(r.Takeovers)
+	for i, t := range r.Takeovers {
+		if t.Failed && !t.Discarded && slices.Contains(writers, t.From.ID) {
+			r.Takeovers[i].Discarded = true
+			hasChanged = true
+		}
+	}
+	return hasChanged
 }
 
 // Release gives up the lock, if the writer with this ID holds it. Errors: ErrUnchanged if it has done so already.

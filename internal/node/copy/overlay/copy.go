@@ -180,6 +180,9 @@ func (c *Copy) openLower(ctx context.Context, r Request, rec Record) (lowerLayer
 
 // Remount makes an existing copy writable and mounted on the node, with its changes. It requires the copy's lock.
 func (c *Copy) Remount(ctx context.Context, r Request) error {
+	if c.HasFailed() {
+		return errFailed
+	}
 	if err := c.completeCutOff(ctx); err != nil {
 		return err
 	}

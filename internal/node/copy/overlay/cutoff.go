@@ -98,12 +98,7 @@ func (c *Copy) shutDownLosslessly(ctx context.Context) error {
 // they survive the agent.
 func (d directory) isPartlyCutOff() bool {
 	disk, err := d.statMount(diskDir)
-	if err != nil || !loop.IsFencePrepared(disk.Dev.Minor) {
-		return false
-	}
-	// Unless it is shut down, ext4 reports that there is no such attribute.
-	_, err = unix.Getxattr(d.join(diskDir), "user.absent", nil)
-	return errors.Is(err, unix.EIO)
+	return err == nil && loop.IsFencePrepared(disk.Dev.Minor) && d.isShutDown()
 }
 
 // completeCutOff replaces a filesystem that CutOff has shut down by a new mount of its image. It does nothing for any other.

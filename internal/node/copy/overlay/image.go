@@ -38,8 +38,8 @@ func retryWhileAttached(ctx context.Context, attempt func() error) error {
 	})
 }
 
-// mountImage returns a detached mount of the image.
-func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detached, error) {
+// mountImage returns a detached mount of the image. onError is the value of ext4's option "errors".
+func mountImage(ctx context.Context, table mnt.Table, image, onError string) (mnt.Detached, error) {
 	var device *os.File
 	err := retryWhileAttached(ctx, func() (err error) {
 		device, err = loop.Attach(image)
@@ -53,7 +53,7 @@ func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detache
 	}
 	defer device.Close()
 	// Initializing the inode tables would punch holes into the image.
-	options := []mnt.Option{{Key: "noinit_itable"}, {Key: "errors", Value: "remount-ro"}}
+	options := []mnt.Option{{Key: "noinit_itable"}, {Key: "errors", Value: onError}}
 	mount, err := table.Mount(mnt.Filesystem{Type: "ext4", Source: device.Name(), Options: options}, 0)
 	if err != nil {
 		return nil, fmt.Errorf("mounting the copy's image: %w", err)

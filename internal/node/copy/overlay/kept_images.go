@@ -51,6 +51,9 @@ func (c *Copy) KeepImage(ctx context.Context, version string) {
 	if c.imageSize() != rec.Size { // it was enlarged for a restore, or its growth was interrupted
 		return
 	}
+	if c.refusesWrites() {
+		return
+	}
 	if err := c.sealDisk(); err != nil {
 		return
 	}

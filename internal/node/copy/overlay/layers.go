@@ -30,6 +30,7 @@ type Layers struct {
 
 // newLayers requires the copy's lock.
 func (c *Copy) newLayers(lease context.Context, stack upperdir.Stack) *Layers {
+	stack.Salvage = c.HasFailed()
 	return &Layers{copy: c, stack: stack, lease: lease, endReading: c.addReader()}
 }
 
@@ -38,10 +39,7 @@ func (c *Copy) newLayers(lease context.Context, stack upperdir.Stack) *Layers {
 // The result has the lower layers only if they are certain to be intact. A save would take a file that is missing
 // there for absent, and drop the whiteout that records its deletion.
 func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
-	if err := c.completeCutOff(ctx); err != nil {
-		return nil, err
-	}
-	if err := c.mountDisk(ctx); err != nil {
+	if err := c.mountDiskForSave(ctx); err != nil {
 		return nil, err
 	}
 	rec := c.Record()
@@ -53,7 +51,7 @@ func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
 	}
 	upper, err := c.openUpper()
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, c.noticeFailure())
 	}
 	return c.newLayers(context.Background(), upperdir.Stack{Upper: upper, Oversize: rec.Extra}), nil
 }
@@ -85,6 +83,7 @@ func (c *Copy) openIntactStack(rec Record) (upperdir.Stack, bool) {
 
 // Close closes the directories.
 func (l *Layers) Close() {
+	_ = l.copy.noticeFailure() // or the next save does
 	closeStack(l.stack)
 	l.endReading()
 }
@@ -117,10 +116,14 @@ func (l *Layers) Usage() Usage {
 	return Usage{Bytes: max(0, allocated-slack), UsedInodes: int64(disk.Files - disk.Ffree), Inodes: int64(disk.Files)}
 }
 
-// CheckBase returns an error if the base may have lost its content since OpenForSave. What was read is then invalid.
-func (l *Layers) CheckBase() error {
-	if l.lease.Err() != nil {
+// Check returns an error if a layer may have lost content since OpenForSave. What was read is then invalid. ext4 skips some
+// damaged blocks of a directory without an error.
+func (l *Layers) Check() error {
+	switch {
+	case l.lease.Err() != nil:
 		return errors.New("the holder Pod of the image was killed")
+	case l.copy.isShutDown(), !l.stack.Salvage && l.copy.refusesWrites():
+		return errFailed
 	}
 	return nil
 }

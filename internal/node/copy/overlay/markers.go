@@ -14,6 +14,8 @@ const (
 	unsavedFile = "unsaved"
 	// rewindingFile is unsavedFile under another name, so that no crash leaves both or neither.
 	rewindingFile = "rewinding"
+	// failedFile is not synced, because ext4 finds the damage again after a reboot.
+	failedFile = "failed"
 )
 
 // hasMarker also returns true after an error, so that a doubt never deletes a copy.
@@ -72,7 +74,7 @@ func (c *Copy) ClearUnsaved() error {
 }
 
 func (c *Copy) removeContentMarkers() error {
-	for _, name := range []string{unsavedFile, rewindingFile} {
+	for _, name := range []string{unsavedFile, rewindingFile, failedFile} {
 		if err := ignoreMissing(os.Remove(c.join(name))); err != nil {
 			return fmt.Errorf("removing the copy's marker %s: %w", name, err)
 		}

@@ -261,7 +261,11 @@ func (d directory) mountDisk(ctx context.Context) error {
 	if d.isMounted(diskDir) {
 		return nil
 	}
-	disk, err := mountImage(ctx, d.table, d.join(imageFile))
+	onError := "remount-ro"
+	if d.HasFailed() { // no overlay writes to it, and each read of the damage would shut it down again
+		onError = "continue"
+	}
+	disk, err := mountImage(ctx, d.table, d.join(imageFile), onError)
 	if err != nil {
 		return err
 	}

@@ -53,6 +53,8 @@
 // files heals the store instead: a record with damage or a missing pack has no [stored.Head.Parent], so a save starts
 // at once, reads the whole copy, and stores the chunks that are missing.
 //
+// A copy whose own filesystem is damaged supersedes itself (failure.go).
+//
 // # If the agent dies
 //
 // The state is not persisted. The next agent derives it from the files in the copy's directory (see facts), and repeats
@@ -80,6 +82,6 @@
 // workspace. (If an open fails before the copy has a record, abortOpen deletes the empty remains.) `node-mounts
 // discard`, the end of the Pod and the controllers never delete it. The copy's image may become a kept image first. A
 // kept image is deleted when the disk needs the space, or the workspace is purged or its history dropped. Changes
-// that are not stored are deleted in one case: the store's newest record is a tombstone. A deleted workspace that is
-// retained still gets its final save.
+// that are not stored are deleted only if the store's newest record is a tombstone, or says that the user has discarded
+// a failed copy. A deleted workspace that is retained still gets its final save.
 package workspace

@@ -35,6 +35,7 @@ type Copy interface {
 	IsUnsaved() bool
 	IsRewinding() bool
 	IsGranted() bool
+	HasFailed() bool
 	ClearGranted() error
 	MakeReadOnly(ctx context.Context) error
 

@@ -97,6 +97,9 @@ func (m *Manager) takeBack(ctx context.Context, r Request) (*workspace, error) {
 	// A superseded copy must make way for a new one, although the Pod wants the workspace.
 	w.granted = !w.wasTakenOver
 	w.followPodLocked()
+	if w.wasTakenOver && w.hasFailed {
+		return nil, refuse(grant.CodeWorkspaceInUse, failedMessage+": if this lasts, use another Pod")
+	}
 	if w.wasTakenOver {
 		return nil, errStillRecovering
 	}

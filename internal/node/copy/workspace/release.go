@@ -5,8 +5,8 @@ import (
 	"errors"
 	"io/fs"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
-	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
@@ -57,18 +57,19 @@ func (w *workspace) finalize(ctx context.Context) error {
 	if readOnlyErr != nil {
 		kind = requestedSave
 	}
-	layers, err := w.copy.OpenForSave(ctx)
-	if err != nil {
-		return err
+	var checkpoint grant.Checkpoint
+	layers, err := w.openLayersLocked(ctx)
+	if err == nil {
+		defer layers.Close()
+		checkpoint, err = w.save(ctx, layers, kind, "")
 	}
-	defer layers.Close()
-	checkpoint, err := w.save(ctx, layers, kind, "")
 	switch {
-	case errors.Is(err, records.ErrPurged):
+	case isUnwanted(err):
 		w.discard()
 		return nil
 	case err != nil:
 		return err
+	case layers.Stack().Salvage: // nothing can write to a failed copy
 	case errors.Is(readOnlyErr, overlay.ErrBusy):
 		return errStillWritable
 	case readOnlyErr != nil:

@@ -51,14 +51,14 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 		return grant.Checkpoint{}, overlay.ErrDiscarded
 	}
 	checkpoint, err := w.saveWhileWritable(ctx, requestedSave, note)
-	if pending, _ := w.currentRequests(); pending.Drop != 0 { // this save may have interrupted it
+	err = w.report(ctx, err)
+	pending, _ := w.currentRequests()
+	mayHaveInterruptedDrop := pending.Drop != 0
+	if mayHaveInterruptedDrop || w.copy.HasFailed() || err == nil && w.mayNeedPrune {
 		w.wakeSaver()
 	}
-	if err := w.report(ctx, err); err != nil {
+	if err != nil {
 		return grant.Checkpoint{}, err
-	}
-	if w.mayNeedPrune {
-		w.wakeSaver()
 	}
 	if err := w.checkTakeover(); err != nil {
 		return grant.Checkpoint{}, err
@@ -103,7 +103,16 @@ func (w *workspace) openLayers(ctx context.Context) (stored.Layers, error) {
 		return nil, err
 	}
 	defer w.copy.Unlock()
-	return w.copy.OpenForSave(ctx)
+	return w.openLayersLocked(ctx)
+}
+
+// openLayersLocked requires the copy's lock.
+func (w *workspace) openLayersLocked(ctx context.Context) (stored.Layers, error) {
+	layers, err := w.copy.OpenForSave(ctx)
+	if err != nil {
+		return nil, w.handleUnopened(ctx, err)
+	}
+	return layers, nil
 }
 
 // save commits what has changed since the store's newest checkpoint, and returns the newest checkpoint afterwards. It
@@ -272,6 +281,11 @@ func (w *workspace) readHead(ctx context.Context) (_ *stored.Head, err error) {
 	head, err := w.manager.cfg.Store.Head(ctx, w.writer())
 	if err != nil {
 		return nil, err
+	}
+	if w.copy.HasFailed() {
+		if head, err = w.abandon(ctx, head); err != nil {
+			return nil, err
+		}
 	}
 	if head.IsSuperseded() {
 		w.try(takenOver)

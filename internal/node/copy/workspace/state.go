@@ -67,7 +67,7 @@ const (
 
 	// saved means that the copy is read-only, and that the store contains all of its changes.
 	saved event = "final save committed"
-	// purged means that the store's newest record is a tombstone.
+	// purged means that the store's newest record is a tombstone, or discards a failed copy.
 	purged  event = "workspace purged"
 	removed event = "release committed, copy deleted"
 )

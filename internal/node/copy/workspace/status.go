@@ -80,14 +80,17 @@ func (m *Manager) Check(podUID, copyID string) error {
 	return nil
 }
 
-// checkTakeover returns errSuperseded if a takeover has been noticed. It does not read the store.
+// checkTakeover returns a refusal if a takeover has been noticed. It does not read the store.
 func (w *workspace) checkTakeover() error {
 	w.manager.mu.Lock()
 	defer w.manager.mu.Unlock()
-	if w.wasTakenOver {
-		return errSuperseded
+	switch {
+	case !w.wasTakenOver:
+		return nil
+	case w.hasFailed:
+		return errFailed
 	}
-	return nil
+	return errSuperseded
 }
 
 func (w *workspace) currentStatus() Status {

@@ -47,6 +47,8 @@ type workspace struct {
 	pauseBackoff pauseBackoff
 	// wasTakenOver is true from Superseded or Recovering on, and so also in the Releasing that follows.
 	wasTakenOver bool
+	// hasFailed is true if the copy was superseded because its filesystem has failed.
+	hasFailed bool
 	// interruptFinalSave cancels the final save, if one is running.
 	interruptFinalSave context.CancelFunc
 	// requests counts the requested saves that wait for their turn. interruptPrune cancels the prune or the

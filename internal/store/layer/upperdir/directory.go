@@ -26,6 +26,7 @@ type directory struct {
 	root *beneath.Dir
 	// lazy leaves it to the caller to load entries other than directories.
 	lazy    bool
+	salvage bool // Stack.Salvage
 	omitted layer.Omitted
 	// slots is Stack.ListingSlots. walk releases the one that it has taken.
 	slots   *semaphore.Weighted
@@ -69,6 +70,7 @@ func newDirectory(root *beneath.Dir) *directory {
 func newUpper(s Stack) *directory {
 	d := newDirectory(s.Upper)
 	d.lazy = true
+	d.salvage = s.Salvage
 	d.slots = s.ListingSlots
 	d.tables = s.Tables
 	return d
@@ -128,8 +130,9 @@ func (d *directory) closeLevels(floor int) {
 // next returns the next entry of the stream whose levels start at the index floor, or nil after the last.
 func (d *directory) next(ctx context.Context, floor int) (*format.Entry, error) {
 	for len(d.levels) > floor {
+		innermost := d.levels[len(d.levels)-1]
 		e, err := d.advance()
-		if err != nil && !vanished(err) {
+		if err != nil && !vanished(err) && !d.omitsCorrupt(innermost.key, err) {
 			return nil, err
 		}
 		if err := context.Cause(ctx); err != nil {
@@ -295,7 +298,11 @@ func (d *directory) stat(l *level) (*format.Entry, error) {
 		if size, err := unix.Flistxattr(fd, nil); size == 0 && err == nil {
 			return e, nil
 		}
-		return e, d.loadXattrs(e, procPath(fd, "."))
+		if err := d.loadXattrs(e, procPath(fd, ".")); err != nil {
+			d.closeLevels(len(d.levels) - 1) // the caller may skip e, and must then skip its entries too
+			return nil, err
+		}
+		return e, nil
 	}
 	e.Inode = format.Inode{Dir: l.fd, Number: st.Ino, Ctime: st.Ctim.Nano(), Allocated: st.Blocks * 512}
 	if st.Nlink > 1 {
@@ -304,6 +311,9 @@ func (d *directory) stat(l *level) (*format.Entry, error) {
 	if e.Is(unix.S_IFREG) {
 		e.Size = st.Size
 		e.Content = func(visit format.VisitData) error { return d.readFile(e, visit) }
+	}
+	if d.salvage {
+		return d.readOrOmit(e)
 	}
 	if d.lazy {
 		return e, nil

@@ -138,7 +138,7 @@ func (s *saver) save(ctx context.Context) (layer.Result, error) {
 // captureReadOnly passes on all entries of an upper directory without writers.
 func (s *saver) captureReadOnly(ctx context.Context, next format.Sink) error {
 	// The index must not describe what a power cut can still undo.
-	if err := syncfs(s.stack.Upper); err != nil {
+	if err := syncfs(s.stack.Upper); err != nil && !s.stack.Salvage {
 		return err
 	}
 	return s.walkStill(ctx, func(upper *directory, e *format.Entry) error {

@@ -25,6 +25,8 @@ type Stack struct {
 	// Oversize is by how many bytes the filesystem of Upper exceeds the size of its copy. A save takes that much less of
 	// the node's disk.
 	Oversize int64
+	// Salvage is true if the filesystem of Upper is damaged, and has no writers. A save then omits what it cannot read.
+	Salvage bool
 	// ListingSlots, unless it is nil, limits how many saves use 50 MiB for huge directories of Upper. The others do
 	// not wait, but read those more often.
 	ListingSlots *semaphore.Weighted

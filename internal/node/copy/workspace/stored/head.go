@@ -183,13 +183,13 @@ func (h Head) write(ctx context.Context, to pack.Sink, parent pack.Digest, from 
 		return err
 	}
 	var err error
-	if o.ReadOnly {
+	if o.ReadOnly || from.Stack().Salvage {
 		err = capture(nil, nil)
 	} else {
 		err = from.WithFreeze(ctx, capture)
 	}
-	if baseErr := from.CheckBase(); baseErr != nil { // it also explains any other error
-		return records.Checkpoint{}, baseErr
+	if layerErr := from.Check(); layerErr != nil { // it also explains any other error
+		return records.Checkpoint{}, layerErr
 	}
 	usage := from.Usage()
 	checkpoint.Root, checkpoint.DiskBytes = result.Root, result.Header.DiskBytes
@@ -206,8 +206,19 @@ func (h Head) openCheckpoint(ctx context.Context, number int64) (*checkpoints.Op
 	return checkpoints.OpenChanges(ctx, h.ref(number))
 }
 
-// Recovered reads the head of the changes that this writer has saved since it was superseded.
+// Abandon supersedes a writer whose copy has failed, and returns the new head. Its errors are those of Save.
+func (h Head) Abandon(ctx context.Context) (*Head, error) {
+	return h.store.update(ctx, h.writer, func(r *records.Record) error {
+		r.Abandon()
+		return nil
+	})
+}
+
+// Recovered reads the head of the changes that this writer has saved since it was superseded. Errors: also ErrDiscarded.
 func (h Head) Recovered(ctx context.Context) (*Head, error) {
+	if i := indexOfTakeover(h.record, h.writer.ID); i >= 0 && h.record.Takeovers[i].Discarded {
+		return nil, ErrDiscarded
+	}
 	recovered := &Head{store: h.store, writer: h.writer, isRecovered: true, continuedFrom: continuedFrom(h.record, h.writer.ID)}
 	var err error
 	recovered.record, err = h.store.series(h.writer).Recovered(h.writer.ID).Head(ctx)

@@ -25,6 +25,8 @@ import (
 var (
 	// ErrDeleted means that the workspace's data is retained without an object, so that no new writer may open it.
 	ErrDeleted = errors.New("the workspace has been deleted")
+	// ErrDiscarded means that the user no longer wants the changes of a failed copy.
+	ErrDiscarded = errors.New("the copy's changes have been discarded")
 	// ErrOtherObject means that the ID in a grant is that of an object with another kind, name or namespace.
 	ErrOtherObject = errors.New("the directory belongs to another object")
 	// ErrOtherGeneration means that the workspace controller has yet to decide who holds the lock in a replaced store,
@@ -52,7 +54,7 @@ type Layers interface {
 	Stack() upperdir.Stack
 	IndexDir() string
 	Usage() overlay.Usage
-	CheckBase() error
+	Check() error
 	WithFreeze(ctx context.Context, capture func(freeze *upperdir.Freeze, reserve func(total int64) error) error) error
 	Close()
 }

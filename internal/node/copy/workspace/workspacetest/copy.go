@@ -55,6 +55,8 @@ func (c *fakeCopy) IsUnsaved() bool { return c.read().unsaved }
 
 func (c *fakeCopy) IsRewinding() bool { return c.read().rewinding }
 
+func (c *fakeCopy) HasFailed() bool { return false }
+
 func (c *fakeCopy) IsGranted() bool { return c.read().granted }
 
 func (c *fakeCopy) IsMounted() bool { return c.read().mounted }
@@ -269,8 +271,8 @@ func (l *layers) IndexDir() string { return l.copy.makeIndexDir() }
 
 func (l *layers) Usage() overlay.Usage { return overlay.Usage{} }
 
-// CheckBase precedes each commit, so it is where a save that could have been torn fails.
-func (l *layers) CheckBase() error {
+// Check precedes each commit, so it is where a save that could have been torn fails.
+func (l *layers) Check() error {
 	if dir := l.copy.read(); dir.isWritable() && !l.frozen {
 		return errors.New("a writable copy was saved without a freeze")
 	}
