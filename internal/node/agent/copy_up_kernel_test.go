@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
 )
@@ -164,7 +165,7 @@ func TestACopyUpKeepsWhatAForkHasDeletedRenamedOrReplaced(t *testing.T) {
 	parent.Size = 96 * mebibyte
 	mustMount(origin, parent)
 	large := strings.Repeat("x", grant.MinSize/4+1)
-	createFiles(origin, map[string]string{"deleted.db": large, "old/moved.db": large, "a": large, "b": large, "m": large},
+	createFiles(origin, map[string]string{"deleted.db": large + large + large, "old/moved.db": large + large + large, "a": large, "b": large, "m": large},
 		map[string]string{"e": "a", "c": "b", "old/m": "m"})
 	mustSave(origin, "w")
 	p, fork := n.RunningPod("fork"), forkFrom(n, parent, "fork@f1")
@@ -191,20 +192,20 @@ func TestACopyUpKeepsWhatAForkHasDeletedRenamedOrReplaced(t *testing.T) {
 	mustSeeWrite(p, "w/a", "w/e")
 }
 
-func TestACopyUpLeavesOutPackagesAndWhatExceedsAQuarterOfTheSize(t *testing.T) {
+func TestACopyUpLeavesOutPackagesAndNamesTheDatabasesThatDoNotFit(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	origin, parent := n.RunningPod("origin"), workspaceOf(n, scratch("w"))
 	parent.Size = 64 * mebibyte
 	mustMount(origin, parent)
-	third := strings.Repeat("x", grant.MinSize/4/3)
+	large := strings.Repeat("x", 5*mebibyte)
 	createFiles(origin, map[string]string{
-		"1.db": third, "2.db": third, "3.db": third, "a": third, "deep/small.db": "1", "plain": page("text"), "holes.db": "", "s.mdb": "1",
+		"1.db": large, "2.db": large + large, "a": large, "deep/small.db": "1", "plain": page("text"), "holes.db": "", "s.mdb": "1",
 		"node_modules/a.db": "1", "lib/site-packages/a.py": "1", "target/CACHEDIR.TAG": "", "target/a": "1",
 	}, map[string]string{"b": "a", "cache/a.py": "lib/site-packages/a.py", "target/b": "target/a"})
 	holes, err := os.OpenFile(pathIn(origin, "w/holes.db"), os.O_WRONLY, 0)
 	must(t, err)
-	for i := range int64(5) { // a copy-up would fill the holes in between
+	for i := range int64(9) { // a copy-up would fill the holes in between
 		_, err := holes.WriteAt([]byte("x"), i*mebibyte)
 		must(t, err)
 	}
@@ -213,8 +214,9 @@ func TestACopyUpLeavesOutPackagesAndWhatExceedsAQuarterOfTheSize(t *testing.T) {
 	p, fork := n.RunningPod("fork"), forkFrom(n, parent, "fork@f1")
 	fork.Size = grant.MinSize
 	mustMount(p, fork)
-	want := []string{"1.db", "2.db", "deep/small.db", "s.mdb"}
+	want := []string{"1.db", "deep/small.db", "s.mdb"}
 	mustHaveCopiedUp(p, want...)
+	mustWarn(p, `: "2.db", "holes.db"; `)
 
 	// A later mount does not search the layer again, unless a crash has torn its list.
 	must(t, os.WriteFile(unpackedPins(n)[0]+"/tree/unseen.db", nil, 0o644))
@@ -224,16 +226,19 @@ func TestACopyUpLeavesOutPackagesAndWhatExceedsAQuarterOfTheSize(t *testing.T) {
 	mustResumeElsewhere(p, p, fork)
 	mustHaveCopiedUp(p, append(want, "unseen.db")...)
 
-	// Another file now fits into the quarter, but at first not into half of the free space.
-	must(t, os.Remove(pathIn(p, "w/1.db")))
-	var disk unix.Statfs_t
-	must(t, unix.Statfs(pathIn(p, "w"), &disk))
-	write(p, "w/filler", strings.Repeat("x", int(disk.Bavail)*4096-2*mebibyte))
+	fork.Size = parent.Size
 	mustResumeElsewhere(p, p, fork)
-	mustHaveCopiedUp(p, "2.db", "deep/small.db", "filler", "s.mdb", "unseen.db")
-	must(t, os.Remove(pathIn(p, "w/filler")))
-	mustResumeElsewhere(p, p, fork)
-	mustHaveCopiedUp(p, "2.db", "3.db", "deep/small.db", "s.mdb", "unseen.db")
+	mustHaveCopiedUp(p, "1.db", "2.db", "a", "b", "deep/small.db", "holes.db", "s.mdb", "unseen.db")
+	mustWarn(p, "")
+}
+
+// mustWarn checks that the note on the mount "w" is a warning with this text, or no warning if that is "".
+func mustWarn(p *agenttest.Pod, text string) {
+	p.N.T.Helper()
+	note := p.AwaitStatus(func(*grant.Status) bool { return true }).Messages["w"]
+	if strings.HasPrefix(note, delivery.WarningPrefix) == (text == "") || !strings.Contains(note, text) {
+		p.N.T.Errorf("the note is %q, want %q", note, text)
+	}
 }
 
 func TestACopyUpWithoutInodesSeparatesNoLinks(t *testing.T) {

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"k8s.io/utils/lru"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -69,6 +71,8 @@ type Copies struct {
 	cfg       Config
 	formatter formatter
 	images    keptImages
+	// searchedBases has the results of searchBase, by grant.Base.
+	searchedBases *lru.Cache
 	// restartSplices is set by Start.
 	restartSplices func(podUID string, dev mnt.Dev)
 
@@ -80,6 +84,7 @@ type Copies struct {
 func Open(cfg Config) (*Copies, error) {
 	cfg.MaxPause = cmp.Or(cfg.MaxPause, defaultMaxPause)
 	s := &Copies{cfg: cfg, byName: map[string]*Copy{}, images: keptImages{dir: filepath.Join(cfg.Root, keptImagesDir)}}
+	s.searchedBases = lru.New(maxSearchedBases)
 	found, err := os.ReadDir(filepath.Join(cfg.Root, copiesDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("listing the copies: %w", err)

@@ -46,6 +46,8 @@ type Copy struct {
 	lock *semaphore.Weighted
 	// previous is the record from before a reset, until the next copy exists.
 	previous Record
+	// warning is about the files of the overlay, as this agent has last mounted it.
+	warning string
 	// removed is true once the directory is gone, and Copies no longer has this Copy.
 	removed bool
 }
@@ -234,7 +236,7 @@ func (c *Copy) Bind(ctx context.Context, r Request) (Mount, error) {
 		return Mount{}, fmt.Errorf("cloning the copy's mount: %w", err)
 	}
 	rec := c.Record()
-	return Mount{Detached: clone, Copy: rec.ID, Warning: cmp.Or(sizeWarning, rec.warnOfDifference(r))}, nil
+	return Mount{Detached: clone, Copy: rec.ID, Warning: cmp.Or(sizeWarning, rec.warnOfDifference(r), c.warning)}, nil
 }
 
 // maintain removes the remains of a copy that does not exist. It thaws one that does, and fills the small holes that the

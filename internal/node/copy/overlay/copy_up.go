@@ -3,6 +3,7 @@ package overlay
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path"
@@ -11,60 +12,135 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 )
 
 // Overlayfs copies a lower file up when it is first opened for writing. Read-only mappings then keep the old bytes, so
 // that LMDB and SQLite return outdated values, and the file's other hard links keep the old file. This file therefore
-// copies up the databases and hard links of the stored layers before the Pod gets the overlay.
+// copies up the inherited databases and hard links before the Pod gets the overlay.
 
-// temporaryLink is in the root of the overlay while a name is being linked.
-const temporaryLink = ".node-mounts-link"
+const (
+	// temporaryLink is in the root of the overlay while a name is being linked.
+	temporaryLink = ".node-mounts-link"
+	// maxCopyUps limits the files that are copied up, because overlayfs syncs each.
+	maxCopyUps = 256
+	// maxNamedFiles is how many files a warning names.
+	maxNamedFiles = 3
+)
 
-// copyUp takes at most a quarter of the copy's size, and half of its free space. Nothing else may write to the overlay.
+// copyUp returns a warning that names the databases which are still shared, or "". Nothing else may write to the overlay.
 // The files that it leaves out still work as on any overlay, so it fails no mount.
-func (c *Copy) copyUp(ctx context.Context, overlay mnt.Detached, rec Record) {
+func (c *Copy) copyUp(ctx context.Context, root *os.Root, rec Record) (warning string) {
 	files := slices.Concat(listCopyUps(rec.PinnedDir), listCopyUps(rec.SnapshotDir))
-	if len(files) == 0 {
-		return
+	var inImage []inheritedFile
+	switch rec.Base.Kind {
+	case grant.KindGit:
+		files = append(files, c.copies.searchBase(c.join(baseDir), rec.Base)...)
+	case grant.KindImage: // its system's databases can be large, and are seldom written
+		inImage = c.copies.searchBase(c.join(baseDir), rec.Base)
 	}
+	if len(files)+len(inImage) == 0 {
+		return ""
+	}
+	slices.SortStableFunc(files, compareByKind)
+	upper, err := os.OpenRoot(c.join(diskDir, upperDir))
+	if err == nil {
+		defer upper.Close()
+		err = c.newCopier(root, upper, rec).copyAll(ctx, files[:min(len(files), maxCopyUps)])
+		warning = warnOfShared(root, upper, slices.Concat(files, inImage))
+	}
+	if err != nil {
+		c.copies.cfg.Log.Warn("copying up databases and hard links", "copy", c.name, "error", err)
+	}
+	return warning
+}
+
+// copier copies files from the lower layers of an overlay to its upper directory.
+type copier struct {
+	root, upper *os.Root
+	// room is the bytes that databases may still take, and linkRoom those that other files may.
+	room, linkRoom int64
+}
+
+// newCopier leaves a sixteenth of the copy's size free. A database needs its copy for the first write anyway, whereas most
+// hard links are never written, and so get at most a quarter of the size, and half of the free space.
+func (c *Copy) newCopier(root, upper *os.Root, rec Record) *copier {
 	disk := c.statfs(diskDir)
 	free := int64(disk.Bavail)*blockSize - rec.Extra - upperdir.Slack(rec.Size)
 	free = min(free, int64(disk.Ffree)*blockSize) // measure counts a block for each inode
-	if err := copyUpWithin(ctx, overlay, files, min(rec.Size/4, free/2)); err != nil {
-		c.copies.cfg.Log.Warn("copying up databases and hard links", "copy", c.name, "error", err)
-	}
+	return &copier{root: root, upper: upper, room: free - rec.Size/16, linkRoom: min(rec.Size/4, free/2)}
 }
 
-func copyUpWithin(ctx context.Context, overlay mnt.Detached, files [][]string, room int64) error {
-	dir, err := overlay.Root()
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	root, err := os.OpenRoot(fdPath(dir))
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	_ = root.Remove(temporaryLink) // a killed agent may have left it
-	for _, names := range files {
-		info, err := root.Lstat(names[0])
-		isFile := err == nil && info.Mode().IsRegular()
-		if !isFile || allocated(info) > room || !areAllNames(root, names, info) {
-			continue
-		}
-		holes, bytes, err := measure(root, names, info.Size())
-		if err == nil && bytes <= room {
-			room -= bytes
-			err = copyUpFile(root, names, info, holes)
-		}
-		if err := errors.Join(err, ctx.Err()); err != nil {
+func (c *copier) copyAll(ctx context.Context, files []inheritedFile) error {
+	_ = c.root.Remove(temporaryLink) // a killed agent may have left it
+	for _, file := range files {
+		if err := errors.Join(c.copyIfItFits(file), ctx.Err()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (c *copier) copyIfItFits(file inheritedFile) error {
+	room := c.room
+	if !file.IsDatabase {
+		room = min(room, c.linkRoom)
+	}
+	info, isShared := statShared(c.root, c.upper, file.Names[0])
+	if !isShared || allocated(info) > room || !areAllNames(c.root, file.Names, info) {
+		return nil
+	}
+	holes, bytes, err := measure(c.root, file.Names, info.Size())
+	if err != nil || bytes > room {
+		return err
+	}
+	c.room -= bytes
+	if !file.IsDatabase {
+		c.linkRoom -= bytes
+	}
+	return copyUpFile(c.root, file.Names, info, holes)
+}
+
+// statShared reports whether the overlay shows a regular file of a lower layer under this name.
+func statShared(root, upper *os.Root, name string) (_ fs.FileInfo, isShared bool) {
+	if _, err := upper.Lstat(name); err == nil {
+		return nil, false
+	}
+	info, err := root.Lstat(name)
+	return info, err == nil && info.Mode().IsRegular()
+}
+
+func warnOfShared(root, upper *os.Root, files []inheritedFile) string {
+	var shared []string
+	for _, file := range files {
+		if !file.IsDatabase || slices.Contains(shared, file.Names[0]) {
+			continue
+		}
+		if _, isShared := statShared(root, upper, file.Names[0]); isShared {
+			shared = append(shared, file.Names[0])
+		}
+		if len(shared) > maxNamedFiles {
+			break
+		}
+	}
+	if len(shared) == 0 {
+		return ""
+	}
+	return "a program that maps one of these inherited databases can miss later writes: " + NameFiles(shared) +
+		"; run `touch` on each before you open it, and raise the size if that fails"
+}
+
+// NameFiles lists the first few of some paths that a tenant has chosen, for a warning.
+func NameFiles(paths []string) string {
+	var quoted []string
+	for _, name := range paths[:min(len(paths), maxNamedFiles)] {
+		quoted = append(quoted, fmt.Sprintf("%+.60q", name))
+	}
+	if len(paths) > maxNamedFiles {
+		quoted = append(quoted, "...")
+	}
+	return strings.Join(quoted, ", ")
 }
 
 // areAllNames reports whether a file has exactly these names. If it may have another one, as in a directory that a higher
@@ -96,7 +172,6 @@ func measure(root *os.Root, names []string, size int64) (holes []hole, bytes int
 	return holes, bytes, err
 }
 
-// copyUpFile changes nothing if the file is in the upper layer.
 func copyUpFile(root *os.Root, names []string, old fs.FileInfo, holes []hole) error {
 	f, err := root.OpenFile(names[0], os.O_WRONLY, 0)
 	if err != nil {

@@ -14,20 +14,30 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 const (
 	// copyUpListFile lies beside the directory of an unpacked layer, and is deleted with it.
 	copyUpListFile = "copy-up"
-	// maxCopyUps limits the files of a layer that are copied up, because overlayfs syncs each.
-	maxCopyUps = 256
+	// maxSearchedBases limits the results of searchBase that the agent remembers.
+	maxSearchedBases = 64
 	// These limit the memory of a search.
 	maxFoundNames, maxPathLength = 20_000, 512
 )
 
-// listCopyUps returns the names of each database and each file with hard links in an unpacked layer: databases first,
-// and short paths before long ones. Only the layer's first mount searches it. A list that a crash has torn does not decode.
-func listCopyUps(layer string) (files [][]string) {
+// inheritedFile is a database, or a file with hard links, in a lower layer.
+type inheritedFile struct {
+	Names      []string
+	IsDatabase bool
+
+	hasAllNames bool
+}
+
+// listCopyUps returns the result of searchLayer for an unpacked layer. Only the layer's first mount searches it. A list
+// that a crash has torn does not decode.
+func listCopyUps(layer string) (files []inheritedFile) {
 	if layer == "" {
 		return nil
 	}
@@ -38,35 +48,57 @@ func listCopyUps(layer string) (files [][]string) {
 	if gob.NewDecoder(list).Decode(&files) == nil {
 		return files
 	}
-	s := search{layer: layer, found: map[uint64]foundFile{}, names: map[bool]int{}}
-	s.walk(".")
-	var databases, linked [][]string
-	for _, file := range slices.SortedFunc(maps.Values(s.found), compareByPath) {
-		if file.isDatabase {
-			databases = append(databases, file.names)
-		} else if file.hasAllNames {
-			linked = append(linked, file.names)
-		}
-	}
-	files = slices.Concat(databases, linked)
-	files = files[:min(len(files), maxCopyUps)]
+	files = searchLayer(layer, nil)
 	_ = gob.NewEncoder(io.NewOffsetWriter(list, 0)).Encode(files)
 	return files
 }
 
-type foundFile struct {
-	names                   []string
-	isDatabase, hasAllNames bool
+// searchBase returns the result of searchLayer for the commit or the image that is mounted at dir.
+func (s *Copies) searchBase(dir string, base grant.Base) []inheritedFile {
+	if files, isKnown := s.searchedBases.Get(base); isKnown {
+		return files.([]inheritedFile)
+	}
+	var skipped []string
+	if base.Kind == grant.KindImage {
+		skipped = strings.Fields(systemDirs)
+	}
+	files := searchLayer(dir, skipped)
+	s.searchedBases.Add(base, files)
+	return files
 }
 
-func compareByPath(a, b foundFile) int {
-	return cmp.Or(cmp.Compare(len(a.names[0]), len(b.names[0])), cmp.Compare(a.names[0], b.names[0]))
+// systemDirs have most files of an image, and only the databases of its package manager.
+const systemDirs = "bin etc lib lib64 sbin usr/bin usr/include usr/lib usr/lib64 usr/libexec usr/sbin usr/share " +
+	"usr/local/go usr/local/include usr/local/lib usr/local/share var/cache var/lib/dnf var/lib/rpm var/lib/yum"
+
+// searchLayer returns databases first, and short paths before long ones. It lists more files than are copied up, so that
+// a warning can name the rest.
+func searchLayer(layer string, skipped []string) []inheritedFile {
+	s := search{layer: layer, skipped: skipped, found: map[uint64]inheritedFile{}, names: map[bool]int{}}
+	s.walk(".")
+	files := slices.SortedFunc(maps.Values(s.found), func(a, b inheritedFile) int {
+		return cmp.Or(compareByKind(a, b), cmp.Compare(len(a.Names[0]), len(b.Names[0])), cmp.Compare(a.Names[0], b.Names[0]))
+	})
+	files = slices.DeleteFunc(files, func(f inheritedFile) bool { return !f.IsDatabase && !f.hasAllNames })
+	return slices.Clone(files[:min(len(files), 2*maxCopyUps)])
+}
+
+// compareByKind puts databases first.
+func compareByKind(a, b inheritedFile) int {
+	switch {
+	case a.IsDatabase == b.IsDatabase:
+		return 0
+	case a.IsDatabase:
+		return -1
+	}
+	return 1
 }
 
 // search collects the files of a layer, by their inode numbers. It skips what it cannot read.
 type search struct {
-	layer string
-	found map[uint64]foundFile
+	layer   string
+	skipped []string
+	found   map[uint64]inheritedFile
 	// names counts those of databases, and those of other files.
 	names map[bool]int
 }
@@ -82,7 +114,7 @@ func (s *search) walk(dir string) {
 		entries, err = f.Readdir(256)
 		for _, info := range entries {
 			switch name := path.Join(dir, info.Name()); {
-			case len(name) > maxPathLength:
+			case len(name) > maxPathLength, slices.Contains(s.skipped, name):
 			case info.IsDir() && !isPackagesOrCache(filepath.Join(s.layer, name)):
 				s.walk(name)
 			case info.Mode().IsRegular():
@@ -102,15 +134,15 @@ func isPackagesOrCache(dir string) bool {
 
 func (s *search) add(name string, st *syscall.Stat_t) {
 	file := s.found[st.Ino]
-	file.isDatabase = file.isDatabase || isDatabase(filepath.Join(s.layer, name), st.Size)
-	isOrdinary := !file.isDatabase && st.Nlink == 1
-	if isOrdinary || s.names[file.isDatabase] == maxFoundNames {
+	file.IsDatabase = file.IsDatabase || isDatabase(filepath.Join(s.layer, name), st.Size)
+	isOrdinary := !file.IsDatabase && st.Nlink == 1
+	if isOrdinary || s.names[file.IsDatabase] == maxFoundNames {
 		return
 	}
-	file.names = append(file.names, name)
-	file.hasAllNames = len(file.names) == int(st.Nlink)
+	file.Names = append(file.Names, name)
+	file.hasAllNames = len(file.Names) == int(st.Nlink)
 	s.found[st.Ino] = file
-	s.names[file.isDatabase]++
+	s.names[file.IsDatabase]++
 }
 
 // isDatabase knows SQLite, LMDB and bbolt under any name. It reads few files, because a database consists of whole pages.

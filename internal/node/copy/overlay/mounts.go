@@ -297,6 +297,24 @@ func (c *Copy) mountAll(ctx context.Context, lower lowerLayers) error {
 		return fmt.Errorf("mounting the copy's overlay: %w", err)
 	}
 	defer merged.Close()
-	c.copyUp(ctx, merged, lower.Record)
+	if err := c.prepareFiles(ctx, merged, lower); err != nil {
+		return fmt.Errorf("opening the copy's overlay: %w", err)
+	}
 	return c.attach(merged, mergedDir)
+}
+
+// prepareFiles copies files up, and sets the copy's warning. No Pod has the overlay yet.
+func (c *Copy) prepareFiles(ctx context.Context, merged mnt.Detached, lower lowerLayers) error {
+	dir, err := merged.Root()
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	root, err := os.OpenRoot(fdPath(dir))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	c.warning = c.copyUp(ctx, root, lower.Record)
+	return nil
 }

@@ -93,7 +93,7 @@ type Snapshot struct {
 type Mount struct {
 	mnt.Detached
 	Copy    string // the copy's ID
-	Warning string // "" unless the copy differs from the request
+	Warning string // "" unless the copy differs from the request, or some of its files need attention
 }
 
 // idBytes is the length of a copy's ID, before it is encoded in hex.
