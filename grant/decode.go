@@ -102,7 +102,7 @@ func SetFields() []string { return []string{"hash", "mounts"} }
 func MountFields() []string {
 	return []string{
 		"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret", "owner", "file_mode", "user", "request", "missing",
-		"size", "snapshot", "branch", "depth", "workspace", "save_interval", "takeover", "min_record", "secret_version",
+		"size", "snapshot", "branch", "depth", "workspace", "save_interval", "takeover", "min_record", "secret_version", "lfs",
 	}
 }
 

@@ -71,6 +71,7 @@ func (m Mount) hashedMembers() object {
 	return members.withOptional(object{
 		"owner": m.Owner, "file_mode": m.encodedFileMode(), "user": m.User, "snapshot": m.Snapshot, "branch": m.Branch, "depth": m.Depth,
 		"workspace": m.Workspace, "save_interval": m.encodedSaveInterval(), "takeover": m.Takeover, "min_record": m.encodedMinRecord(),
+		"lfs": m.encodedLFS(),
 	})
 }
 

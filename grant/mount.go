@@ -58,6 +58,10 @@ type Mount struct {
 	// cannot grant yet, or "". The entry is mounted regardless. Missing is not hashed.
 	Missing string
 
+	// LFSPointers mounts the pointers of Git LFS, in place of their content, in a read-only repository. It is
+	// "lfs": "pointers" in JSON. A writable copy always has the pointers, so Clean clears it there.
+	LFSPointers bool
+
 	// The remaining exported fields require the mode CopyOnWrite.
 
 	// Size is the size in bytes of the filesystem that holds the changes, from MinSize to MaxSize. Clean
@@ -93,6 +97,15 @@ func (m Mount) EffectiveMode() Mode {
 		return ReadOnly
 	}
 	return cmp.Or(m.Mode, ReadWrite)
+}
+
+const lfsPointers = "pointers"
+
+func (m Mount) encodedLFS() string {
+	if m.LFSPointers {
+		return lfsPointers
+	}
+	return ""
 }
 
 func (m Mount) encodedFileMode() string {
@@ -196,6 +209,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		{CodeInvalidGrant, []string{"branch", "depth"}, e.cleanHistory},
 		{CodeInvalidGrant, []string{"workspace", "save_interval", "takeover", "min_record"}, e.cleanWorkspace},
 		{CodeInvalidGrant, []string{"file_mode"}, e.cleanFileMode},
+		{CodeInvalidGrant, []string{"lfs"}, e.cleanLFS},
 		{CodeInvalidGrant, []string{"user", "request", "missing"}, e.cleanRequest},
 	}
 	for _, step := range steps {
@@ -216,6 +230,19 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 
 // indexKey returns the refusal key of an entry without a valid target.
 func indexKey(index int) string { return fmt.Sprintf("#%d", index) }
+
+func (e entry) cleanLFS(m *Mount) (problem string) {
+	switch text := trimSpace(e.text["lfs"]); {
+	case text == "":
+		return ""
+	case m.Kind != KindGit:
+		return "lfs requires the kind git"
+	case text != lfsPointers:
+		return describeField("lfs", text) + ` is not "pointers"`
+	}
+	m.LFSPointers = m.Mode != CopyOnWrite
+	return ""
+}
 
 func (e entry) cleanKind(m *Mount) (problem string) {
 	kind := trimSpace(e.text["kind"])

@@ -55,6 +55,7 @@ func (m Mount) source() grant.Mount {
 	case m.Git != nil:
 		return grant.Mount{
 			Kind: grant.KindGit, Source: m.Git.URL, Revision: m.Git.Commit, Branch: m.Git.Branch, Depth: int(m.Git.Depth), Secret: m.Git.SecretName,
+			LFSPointers: m.Git.LFSPointers && !m.isCopy(),
 		}
 	case m.Bucket != nil:
 		return grant.Mount{Kind: grant.KindBucket, Source: joinPath(m.Bucket.Name, m.Bucket.Prefix), Secret: m.Bucket.SecretName}
@@ -128,7 +129,7 @@ func sourceOf(g grant.Mount) Mount {
 		server, _, _ := strings.Cut(g.Source, ":/")
 		return Mount{NFS: &NFSSource{Server: server, Path: strings.TrimPrefix(g.Source[len(server):], ":")}}
 	case grant.KindGit:
-		return Mount{Git: &GitSource{URL: g.Source, Commit: g.Revision, Branch: g.Branch, Depth: int32(g.Depth), SecretName: g.Secret}}
+		return Mount{Git: &GitSource{URL: g.Source, Commit: g.Revision, Branch: g.Branch, Depth: int32(g.Depth), SecretName: g.Secret, LFSPointers: g.LFSPointers}}
 	case grant.KindBucket:
 		name, prefix := SplitName(g.Source)
 		return Mount{Bucket: &BucketSource{Name: name, Prefix: prefix, SecretName: g.Secret}}

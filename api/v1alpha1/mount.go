@@ -244,6 +244,11 @@ type GitSource struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Depth int32 `json:"depth,omitempty"`
+	// lfsPointers mounts the pointers of Git LFS. By default, a read-only mount fetches their content, or fails. A writable
+	// copy always has the pointers.
+	//
+	// +optional
+	LFSPointers bool `json:"lfsPointers,omitzero"`
 	// secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
 	// or be owned by the Pod.
 	//

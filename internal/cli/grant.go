@@ -109,6 +109,7 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f.StringVar(&m.Revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
 	f.StringVar(&m.Branch, "branch", "", "branch that a copy of a repository starts on (default: the one in --revision)")
 	f.IntVar(&m.Depth, "depth", 0, "number of commits of history in a copy of a repository (default: all)")
+	f.BoolVar(&m.LFSPointers, "lfs-pointers", false, "mount the pointers of Git LFS in a read-only repository, and fetch no content for them")
 	f.StringVar(&g.size, "size", "", "disk space for the changes, such as 1.5Gi, with --mode cow (default: the current size, the snapshot's, or "+grant.FormatSize(grant.DefaultSize)+" if the policy allows that)")
 	f.StringVar(&m.Snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from, in place of --kind and --source")
 	f.StringVar(&m.Workspace, "workspace", "", "name of a Workspace to continue or create, which keeps the changes beyond the Pod")

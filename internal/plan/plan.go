@@ -32,6 +32,8 @@ type Identity struct {
 	Branch    string      `json:"branch,omitempty"`
 	Depth     int         `json:"depth,omitempty"`
 	Workspace string      `json:"workspace,omitempty"`
+
+	LFSPointers bool `json:"lfs_pointers,omitempty"`
 }
 
 // IsCopy reports whether the mount shows a writable copy.
@@ -243,7 +245,7 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		identity: Identity{
 			Kind: m.Kind, Source: m.Source, Mode: m.EffectiveMode(), AllowExec: m.AllowExec,
 			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: m.Size, Snapshot: m.Snapshot,
-			Branch: m.Branch, Depth: m.Depth, FileMode: m.FileMode, User: m.User, Workspace: m.Workspace,
+			Branch: m.Branch, Depth: m.Depth, FileMode: m.FileMode, User: m.User, Workspace: m.Workspace, LFSPointers: m.LFSPointers,
 		},
 	}, nil
 }

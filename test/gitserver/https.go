@@ -39,6 +39,8 @@ type HTTPS struct {
 	ListenAddr netip.AddrPort
 	// BeforeReject, if set, is called before the server rejects a request that fails authentication.
 	BeforeReject func(r *http.Request)
+	// LFS, if set, serves the paths of Git LFS.
+	LFS *LFS
 
 	server *httptest.Server
 	mu     sync.Mutex
@@ -109,6 +111,10 @@ func (h *HTTPS) serve(backend http.Handler, w http.ResponseWriter, r *http.Reque
 	if h.isDown.Load() {
 		h.count("unavailable")
 		http.Error(w, "try again later", http.StatusServiceUnavailable)
+		return
+	}
+	if h.LFS != nil && strings.Contains(r.URL.Path, "/info/lfs/") {
+		h.LFS.ServeHTTP(w, r)
 		return
 	}
 	if h.RedirectTo != "" {

@@ -67,7 +67,7 @@ func startSSH(t testing.TB, root, protocol string) *SSH {
 	}
 	s.host, s.key, s.other = read(t, dir+"/host.pub"), read(t, dir+"/key"), read(t, dir+"/other")
 	// sshd runs a command by the user's shell; the backend needs to trust the folder.
-	write(t, dir+"/shell", 0o755, "#!/bin/sh\nexport GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=safe.directory GIT_CONFIG_VALUE_0='*'\nexec /bin/sh \"$@\"\n")
+	write(t, dir+"/shell", 0o755, "#!/bin/sh\nexport GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=safe.directory GIT_CONFIG_VALUE_0='*' PATH=$HOME:$PATH\nexec /bin/sh \"$@\"\n")
 	write(t, dir+"/passwd", 0o644, strings.Join([]string{
 		"root:x:0:0:root:/root:/bin/sh",
 		fmt.Sprintf("git:x:64999:64999:git:%s:%s/shell", root, dir),

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
+	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
 // page returns a file of one page with this start.
@@ -230,6 +231,33 @@ func TestACopyUpLeavesOutPackagesAndNamesTheDatabasesThatDoNotFit(t *testing.T) 
 	mustResumeElsewhere(p, p, fork)
 	mustHaveCopiedUp(p, "1.db", "2.db", "a", "b", "deep/small.db", "holes.db", "s.mdb", "unseen.db")
 	mustWarn(p, "")
+}
+
+func TestACopyOfARepositoryGetsItsDatabasesAndNamesWhatLacksContent(t *testing.T) {
+	t.Parallel()
+	lfs := &gitserver.LFS{}
+	n := newGitNode(t, &gitserver.HTTPS{LFS: lfs})
+	enableCopyOnWrite(n.Node)
+	file := func(name, content string) gitserver.Entry { return gitserver.Entry{Mode: "100644", Name: name, ID: n.repo.Blob(content)} }
+	n.commit = n.repo.Commit("main", n.repo.RawTree(
+		file(".gitattributes", "*.bin filter=lfs"), file(".gitmodules", ""), file("app.db", "1"),
+		gitserver.Entry{Mode: "160000", Name: "lib", ID: n.commit}, file("model.bin", lfs.Pointer("weights", "weights")),
+	))
+	p, m := n.RunningPod("first"), workspaceOf(n.Node, copyOf(n.repository("w")))
+	mustMount(p, m, n.repository("read-only"))
+	mustRead(p, "read-only/model.bin", "weights")
+	if status := gitAs(p, userID, "read-only", "-c", "safe.directory=*", "--no-optional-locks", "status", "--short"); status != "" {
+		t.Errorf("git status prints %q", status)
+	}
+	mustWarn(p, "`git lfs pull`: \"model.bin\"; these submodules are empty: \"lib\"")
+	mustSeeWrite(p, "w/app.db", "w/app.db")
+
+	write(p, "w/model.bin", "weights")
+	mustSave(p, "w")
+	other := n.neighbor()
+	next := enableCopyOnWrite(other.Node).RunningPod("next")
+	mustResumeElsewhere(p, next, m)
+	mustWarn(next, delivery.WarningPrefix+"these submodules")
 }
 
 // mustWarn checks that the note on the mount "w" is a warning with this text, or no warning if that is "".

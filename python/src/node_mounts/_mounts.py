@@ -137,6 +137,8 @@ class Git(_Copyable):
     """The branch that a writable copy starts on. Defaults to `ref`, if that is a branch."""
     depth: int | None = None
     """Limits the history of a writable copy to this many commits. Defaults to the whole history."""
+    lfs_pointers: bool | None = None
+    """Mounts the pointers of Git LFS in place of their content. A writable copy always has the pointers."""
     secret_name: str | None = None
     """The Secret with the credentials that the node uses to fetch the repository."""
     token: str | None = field(default=None, repr=False)

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -316,5 +317,8 @@ func (c *Copy) prepareFiles(ctx context.Context, merged mnt.Detached, lower lowe
 	}
 	defer root.Close()
 	c.warning = c.copyUp(ctx, root, lower.Record)
+	if lower.base.Warn != nil {
+		c.warning = strings.Trim(c.warning+"; "+lower.base.Warn(c.join(baseDir), root), "; ")
+	}
 	return nil
 }

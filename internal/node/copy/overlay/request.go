@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"os"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -75,6 +76,8 @@ type Hooks struct {
 	// InitLayer is called before each mount of the overlay, and fills the empty directory dir. That becomes the layer
 	// above the directory base. It is not one of the copy's changes, so nothing saves it.
 	InitLayer func(dir, base string) error
+	// Warn returns a warning about the files of the overlay, or "". base is the directory of the base.
+	Warn func(base string, files *os.Root) string
 	// WorkingDir is kept in the copy's Record.
 	WorkingDir string
 	// Init is called with the root of a new copy of the bare base, and with its owner as the node sees it there.

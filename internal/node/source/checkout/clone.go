@@ -24,7 +24,7 @@ const (
 )
 
 // clone fetches the revision and checks it out in work/tree.
-func (j *job) clone(ctx context.Context) error {
+func (j *job) clone(ctx context.Context) (err error) {
 	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
 	if err := j.admit(usage{}); err != nil {
@@ -40,6 +40,14 @@ func (j *job) clone(ctx context.Context) error {
 	}
 	j.setPhase(PhaseWriting)
 	if err := j.git(ctx, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--"); err != nil {
+		return err
+	}
+	if j.fetchesLFS {
+		if j.lfsSample, err = j.fetchLFS(ctx); err != nil {
+			return err
+		}
+	}
+	if j.placeholders, err = j.findPlaceholders(ctx); err != nil {
 		return err
 	}
 	return j.recordStat(ctx)

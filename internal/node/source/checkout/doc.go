@@ -11,6 +11,7 @@
 //     acts as ssh-agent (credential.go, sshagent.go).
 //   - The fetched tree is measured before it is checked out, and inspected through directory
 //     descriptors after all git processes have exited (clone.go, publish.go).
+//   - The agent itself downloads the content of Git LFS, from checked addresses, and verifies its digests (lfs.go).
 //   - A checkout enters the cache by one atomic rename. It then belongs to the sandbox user,
 //     so no later git process can modify it.
 //

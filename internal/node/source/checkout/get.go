@@ -71,7 +71,7 @@ func (s *Store) parseRequest(r Request) (content, error) {
 	if err := r.Credential.validate(repo.transport); err != nil {
 		return content{}, err
 	}
-	return content{remote: repo, revision: r.Revision, owner: owner, writable: r.Writable, depth: depth}, nil
+	return content{remote: repo, revision: r.Revision, owner: owner, writable: r.Writable, depth: depth, fetchesLFS: !r.Writable && !r.LFSPointers}, nil
 }
 
 // find acquires a cached checkout if the request may use it without contacting the server: the
@@ -231,7 +231,9 @@ func (s *Store) attempt(ctx context.Context, j *job, flight *cache.Flight) (key 
 		err = j.verifyCredential(ctx)
 	case j.credential != nil && s.cache.Has(j.keyIfPrivate()):
 		key = j.keyIfPrivate()
-		err = j.verifyCredential(ctx)
+		if err = j.verifyCredential(ctx); err == nil {
+			err = j.verifyLFS(ctx, key)
+		}
 	default:
 		key, err = j.cloneAndPublish(ctx, flight)
 	}

@@ -74,7 +74,10 @@ func (j *job) gitFile(ctx context.Context, args ...string) error {
 
 // gitRemote runs a git command that contacts the server, with access to the credential.
 func (j *job) gitRemote(ctx context.Context, args ...string) error {
-	cmd := j.command(ctx, remoteProtocols, args...)
+	return j.runWithCredential(ctx, j.command(ctx, remoteProtocols, args...))
+}
+
+func (j *job) runWithCredential(ctx context.Context, cmd *exec.Cmd) error {
 	switch {
 	case j.credential == nil:
 		return j.run(ctx, cmd, remoteCommand, nil)

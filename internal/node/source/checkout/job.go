@@ -33,6 +33,8 @@ type job struct {
 	asksHost       bool   // Request.AskHost
 	url            string // remote.url, with ".git" appended if the server needs it
 	addresses      []netip.Addr
+	lfsSample      lfsSample
+	placeholders   Placeholders
 	credentialUsed atomic.Bool // the server requested the credential
 	sawDiskFull    atomic.Bool // the disk was full at some point during the job
 	space          *diskspace.Allocation

@@ -115,6 +115,9 @@ func (j *job) sanitizeGitDir() error {
 		if err := os.Mkdir(git+"/refs", 0o755); err != nil {
 			return err
 		}
+		if err := j.writeNotes(); err != nil {
+			return err
+		}
 		return os.WriteFile(git+"/config", []byte(j.publishedConfig()), 0o644)
 	})
 }

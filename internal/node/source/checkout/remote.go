@@ -27,6 +27,8 @@ type remote struct {
 	url       string // normalized; this is what git receives
 	host      string // lower case, without brackets or a trailing dot
 	port      uint16
+	// login and path are the user and the repository of an ssh address.
+	login, path string
 }
 
 var fullSHA = regexp.MustCompile(`\A[0-9a-f]{40}\z`)
@@ -73,6 +75,7 @@ func parseRemote(text string) (remote, error) {
 		r.url += ":" + strconv.Itoa(int(r.port))
 	}
 	r.url += "/" + path
+	r.login, r.path = strings.TrimSuffix(strings.TrimPrefix(prefix, "ssh://"), "@"), "/"+path
 	return r, nil
 }
 
@@ -83,7 +86,7 @@ func parseSCPRemote(login, rest string) (remote, error) {
 	if path == "" {
 		return remote{}, newError(Invalid, "the address is not of the form user@host:path")
 	}
-	r := remote{transport: overSSH, port: overSSH.defaultPort()}
+	r := remote{transport: overSSH, port: overSSH.defaultPort(), login: strings.TrimSuffix(login, "@"), path: path}
 	if err := r.setHost(rest[:afterBracket] + hostEnd); err != nil {
 		return remote{}, err
 	}

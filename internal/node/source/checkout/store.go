@@ -107,6 +107,8 @@ type Request struct {
 	Writable   bool
 	Depth      int
 	Credential *Credential
+	// LFSPointers keeps the pointers of Git LFS, as a writable checkout always does.
+	LFSPointers bool
 	// AskHost makes the server confirm that it serves the commit to this request, even if the node has the checkout.
 	AskHost  bool
 	Owner    *grant.Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
@@ -209,6 +211,8 @@ type content struct {
 	owner    grant.Owner
 	writable bool
 	depth    int // at least 1
+	// fetchesLFS replaces the pointers of Git LFS by their content.
+	fetchesLFS bool
 }
 
 // keyIfPublic returns the content's key in the cache if the server serves it without a credential.
@@ -219,8 +223,11 @@ func (c content) keyIfPublic() string { return c.key(false) }
 func (c content) keyIfPrivate() string { return c.key(true) }
 
 func (c content) key(private bool) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t\x00%d:%d\x00%t\x00%d",
-		c.remote.url, c.revision, private, c.owner.UID, c.owner.GID, c.writable, c.depth))
+	fields := fmt.Appendf(nil, "%s\x00%s\x00%t\x00%d:%d\x00%t\x00%d", c.remote.url, c.revision, private, c.owner.UID, c.owner.GID, c.writable, c.depth)
+	if c.fetchesLFS { // the records of copies contain the other keys
+		fields = append(fields, "\x00lfs"...)
+	}
+	sum := sha256.Sum256(fields)
 	return hex.EncodeToString(sum[:16])
 }
 

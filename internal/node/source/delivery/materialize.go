@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -156,6 +158,7 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 		return Mount{}, fetchError(err)
 	}
 	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: mountKey(g.Pod.UID, g.Target()), Pod: g.Pod.UID}
+	request.LFSPointers = g.Identity().LFSPointers
 	if g.Identity().Secret != "" {
 		request.Credential = credential(g.Credential.Data)
 	}
@@ -171,7 +174,12 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 		store.Release(request.Consumer)
 		return Mount{}, err
 	}
-	return Mount{Detached: detached, CacheKey: content.Key, Done: func(attached bool) {
+	var warning string
+	if files, err := os.OpenRoot(content.Path); err == nil {
+		warning = warnOfPlaceholders(content.Path, files)
+		files.Close()
+	}
+	return Mount{Detached: detached, CacheKey: content.Key, Warning: warning, Done: func(attached bool) {
 		if !attached {
 			store.Release(request.Consumer)
 		}
@@ -215,7 +223,20 @@ func (d *Materialize) openBase(dir string, g Grant) (overlay.Base, error) {
 	initCopy := func(dir string, owner grant.Owner) error {
 		return checkout.InitCopy(dir, owner, g.Identity().Revision, g.Identity().Branch)
 	}
-	return overlay.Base{Detached: detached, Hooks: overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}}, nil
+	return overlay.Base{Detached: detached, Hooks: overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy, Warn: warnOfPlaceholders}}, nil
+}
+
+// warnOfPlaceholders names what lacks its content in files, which are those of the checkout in dir, or of a copy of it.
+func warnOfPlaceholders(dir string, files *os.Root) string {
+	var parts []string
+	p := checkout.ReadPlaceholders(dir, files)
+	if len(p.Pointers) > 0 {
+		parts = append(parts, "these files are pointers until `git lfs pull`: "+overlay.NameFiles(p.Pointers))
+	}
+	if len(p.Submodules) > 0 {
+		parts = append(parts, "these submodules are empty: "+overlay.NameFiles(p.Submodules))
+	}
+	return strings.Join(parts, "; ")
 }
 
 // Dir implements gitbase.Checkouts.
