@@ -257,6 +257,11 @@ spec:
                         maximum: 2147483647
                         minimum: 1
                         type: integer
+                      lfsPointers:
+                        description: |-
+                          lfsPointers mounts the pointers of Git LFS. By default, a read-only mount fetches their content, or fails. A writable
+                          copy always has the pointers.
+                        type: boolean
                       secretName:
                         description: |-
                           secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,

@@ -206,6 +206,12 @@ spec:
                         minLength: 71
                         pattern: ^sha256:[0-9a-f]{64}$
                         type: string
+                      persistent:
+                        description: |-
+                          persistent keeps the fork like any other workspace: it has no idle TTL by default, its files are retained when it
+                          is deleted, and backups include it. Without this field, the fork is temporary. The CLI and the clients set it for
+                          a fork that their caller has named.
+                        type: boolean
                       workspace:
                         description: |-
                           workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
@@ -252,6 +258,11 @@ spec:
                         maximum: 2147483647
                         minimum: 1
                         type: integer
+                      lfsPointers:
+                        description: |-
+                          lfsPointers mounts the pointers of Git LFS. By default, a read-only mount fetches their content, or fails. A writable
+                          copy always has the pointers.
+                        type: boolean
                       secretName:
                         description: |-
                           secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,

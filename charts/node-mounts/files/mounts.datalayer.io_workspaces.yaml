@@ -207,8 +207,8 @@ spec:
                   rule: '!has(self.digest) || has(self.before)'
               fork:
                 description: |-
-                  fork is the checkpoint of another Workspace to start from. The checkpoint is kept until the fork is purged. A
-                  fork is always temporary, and its size defaults to the size of the other Workspace.
+                  fork is the checkpoint of another Workspace to start from. The checkpoint is kept until the fork is purged. The
+                  size defaults to the size of the other Workspace.
                 properties:
                   checkpoint:
                     description: |-
@@ -225,6 +225,12 @@ spec:
                     minLength: 71
                     pattern: ^sha256:[0-9a-f]{64}$
                     type: string
+                  persistent:
+                    description: |-
+                      persistent keeps the fork like any other workspace: it has no idle TTL by default, its files are retained when it
+                      is deleted, and backups include it. Without this field, the fork is temporary. The CLI and the clients set it for
+                      a fork that their caller has named.
+                    type: boolean
                   workspace:
                     description: |-
                       workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
@@ -281,6 +287,11 @@ spec:
                     maximum: 2147483647
                     minimum: 1
                     type: integer
+                  lfsPointers:
+                    description: |-
+                      lfsPointers mounts the pointers of Git LFS. By default, a read-only mount fetches their content, or fails. A writable
+                      copy always has the pointers.
+                    type: boolean
                   secretName:
                     description: |-
                       secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
@@ -481,8 +492,7 @@ spec:
                     description: |-
                       forceRequest forces the promotion if it equals request. The fork is then promoted even if this workspace has
                       changed since the fork started, or since the fork's last promotion. Otherwise such a promotion ends with the
-                      reason ParentChanged, unless this workspace is a root filesystem. It is a number, so that a later merge patch does
-                      not inherit it.
+                      reason ParentChanged. It is a number, so that a later merge patch does not inherit it.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
@@ -499,6 +509,14 @@ spec:
                     - message: 'must be the name of an object: lower-case letters,
                         digits, ''-'' and ''.'''
                       rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  overwriteIgnoredRequest:
+                    description: |-
+                      overwriteIgnoredRequest lets the promotion drop this workspace's changes to files that Git ignores, if it equals
+                      request. Other changes still refuse the promotion.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
                   request:
                     description: |-
                       request starts a rewind when it is set higher than status.rewind.request. The rewind is finished when
@@ -518,9 +536,10 @@ spec:
                     ? oldSelf.digest : "") && (has(self.fork) ? self.fork : "") ==
                     (has(oldSelf.fork) ? oldSelf.fork : "") && (has(self.forceRequest)
                     ? self.forceRequest : 0) == (has(oldSelf.forceRequest) ? oldSelf.forceRequest
-                    : 0) && (has(self.dryRunRequest) ? self.dryRunRequest : 0) ==
-                    (has(oldSelf.dryRunRequest) ? oldSelf.dryRunRequest : 0) && (has(self.cancel)
-                    && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)'
+                    : 0) && self.?overwriteIgnoredRequest.orValue(0) == oldSelf.?overwriteIgnoredRequest.orValue(0)
+                    && (has(self.dryRunRequest) ? self.dryRunRequest : 0) == (has(oldSelf.dryRunRequest)
+                    ? oldSelf.dryRunRequest : 0) && (has(self.cancel) && self.cancel
+                    || !has(oldSelf.cancel) || !oldSelf.cancel)'
               saveIntervalSeconds:
                 description: |-
                   saveIntervalSeconds is the time between saves while the workspace is mounted and has changes. Defaults to 60, or
@@ -645,6 +664,9 @@ spec:
               message: cannot be withdrawn
               rule: '!has(oldSelf.abandon) || has(self.abandon) && self.abandon ==
                 oldSelf.abandon'
+            - fieldPath: .temporary
+              message: 'a persistent fork cannot be temporary: omit one of the two'
+              rule: '!self.?temporary.orValue(false) || !self.?fork.?persistent.orValue(false)'
             - message: at most one of the fields in [git snapshot fork] may be set
               rule: (has(self.git)?1:0)+(has(self.snapshot)?1:0)+(has(self.fork)?1:0)
                 <= 1
@@ -715,6 +737,11 @@ spec:
                         maximum: 2147483647
                         minimum: 1
                         type: integer
+                      lfsPointers:
+                        description: |-
+                          lfsPointers mounts the pointers of Git LFS. By default, a read-only mount fetches their content, or fails. A writable
+                          copy always has the pointers.
+                        type: boolean
                       secretName:
                         description: |-
                           secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
@@ -1033,6 +1060,11 @@ spec:
                     maximum: 2147483647
                     minimum: 1
                     type: integer
+                  lfsPointers:
+                    description: |-
+                      lfsPointers mounts the pointers of Git LFS. By default, a read-only mount fetches their content, or fails. A writable
+                      copy always has the pointers.
+                    type: boolean
                   secretName:
                     description: |-
                       secretName names a Secret with credentials. The Secret must carry the label mounts.datalayer.io/mountable=true,
@@ -1358,8 +1390,8 @@ spec:
                     type: object
                   ignored:
                     description: |-
-                      ignored counts the topmost paths of the other changes, which the default diff leaves out. A promotion replaces
-                      those files too.
+                      ignored counts the topmost paths of the changes that the default diff leaves out, and the changes of a root
+                      filesystem that refuse no promotion. A promotion replaces those files too.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
