@@ -23,6 +23,7 @@ from harbor.environments.definition import COMPOSE_FILE_NAME, should_use_prebuil
 from harbor.environments.options import EnvironmentOptions
 from harbor.environments.tar_transfer import extract_dir, pack_dir, remote_unpack_command, tar_pack_succeeded
 from harbor.models.task.config import NetworkMode, TaskOS
+from harbor.models.trial.paths import EnvironmentPaths
 from kubernetes.utils.quantity import parse_quantity
 from pydantic import Field
 
@@ -86,6 +87,7 @@ class Environment(BaseEnvironment):
         self._tasks: set[asyncio.Task[Any]] = set()
         self._pod: Json = {}  # as it was at the start
         self._shell = "sh"
+        self._is_verifying = False  # from the upload of the tests to the download of their results
 
     @staticmethod
     def type() -> str:
@@ -165,7 +167,10 @@ class Environment(BaseEnvironment):
             entrypoint = json.loads(await self._as_root(f"cat {IMAGE_CONFIG}")).get("Entrypoint", [])
             if any(entrypoint):  # [""] resets that of a base image
                 self._spawn(self._run_entrypoint(entrypoint))
-            await self._upload_environment_dir_after_start()
+            try:
+                await self._upload_environment_dir_after_start()
+            finally:
+                await self._check_space()
 
     async def stop(self, delete: bool) -> None:
         """Terminates the sandbox, even if `delete` is false, because the root cannot outlive the sandbox."""
@@ -240,11 +245,14 @@ class Environment(BaseEnvironment):
             raise RuntimeError(f"`{script}` has failed: {_text(stderr)}")
         return _text(stdout)
 
+    async def _is_full(self) -> bool:
+        free_blocks, blocks, free_inodes = map(int, (await self._as_root("stat -f -c '%a %b %d' /")).split())
+        return free_blocks < blocks / 100 or free_inodes == 0
+
     async def _check_space(self) -> None:
+        """Ends the trial with an error if the root is full. Call it only where the agent is not to blame."""
         with self._failing_trial():
-            usage = await self._as_root("stat -f -c '%a %b %d' /")
-            free_blocks, blocks, free_inodes = map(int, usage.split())
-            if free_blocks < blocks / 100 or free_inodes == 0:
+            if await self._is_full():
                 raise RuntimeError("its root is full. Raise the task's storage_mb, or pass --override-storage-mb.")
 
     async def exec(
@@ -258,7 +266,7 @@ class Environment(BaseEnvironment):
         """Runs a shell command in the sandbox, and returns its output and exit code.
 
         Raises `RuntimeError` after `timeout_sec` seconds, and leaves the command running. Raises `RuntimeRequestError`
-        if the sandbox fails or its root is full.
+        if the sandbox fails, or if the verifier fills its root.
         """
         user = self._resolve_user(user)
         options: dict[str, Any] = {
@@ -275,7 +283,8 @@ class Environment(BaseEnvironment):
                 raise RuntimeError(f"Command timed out after {timeout_sec} seconds")
             self._tasks.discard(running)
             result = ExecResult(stdout=_text(stdout), stderr=_text(stderr), return_code=running.result())
-        await self._check_space()
+        if self._is_verifying:
+            await self._check_space()
         return result
 
     async def upload_file(self, source_path: Path | str, target_path: str) -> None:
@@ -283,20 +292,28 @@ class Environment(BaseEnvironment):
         target, parent = shlex.quote(target_path), shlex.quote(str(PurePosixPath(target_path).parent))
         with await asyncio.to_thread(lambda: open(source_path, "rb")) as source:
             mode = os.fstat(source.fileno()).st_mode & 0o777
-            await self._upload(f"mkdir -p {parent} && cat >{target} && chmod {mode:o} {target}", source)
+            await self._as_root(f"mkdir -p {parent} && cat >{target} && chmod {mode:o} {target}", source)
 
     async def upload_dir(self, source_dir: Path | str, target_dir: str) -> None:
         """Copies the contents of a local directory into the sandbox."""
         with TemporaryFile() as archive:
             await asyncio.to_thread(pack_dir, source_dir, archive, include_root=False)
             archive.seek(0)
-            await self._upload(remote_unpack_command("-", target_dir, no_same_owner=True), archive)
+            upload = self._upload_tests if PurePosixPath(target_dir) == EnvironmentPaths.tests_dir else self._as_root
+            await upload(remote_unpack_command("-", target_dir, no_same_owner=True), archive)
 
-    async def _upload(self, script: str, content: BinaryIO) -> None:
+    async def _upload_tests(self, script: str, archive: BinaryIO) -> None:
+        """Gives the reward 0 if the agent has left no room to verify. Harbor would leave an error out of the mean."""
         try:
-            await self._as_root(script, content)
-        finally:
-            await self._check_space()
+            await self._as_root(script, archive)
+        except RuntimeError:
+            if not await self._is_full():
+                raise
+        self._is_verifying = not await self._is_full()
+        if not self._is_verifying:
+            self.logger.warning("The agent has filled the sandbox's root, so the trial gets the reward 0.")
+            await self._as_root(f"rm -rf {EnvironmentPaths.tests_dir}")  # incomplete tests must not give a reward
+            self.trial_paths.reward_text_path.write_text("0")
 
     async def download_file(self, source_path: str, target_path: Path | str) -> None:
         """Copies a file from the sandbox to a local path."""
@@ -309,6 +326,7 @@ class Environment(BaseEnvironment):
         """Copies a directory's contents from the sandbox. Unsafe entries are skipped with a warning."""
         if not self._pod:  # Harbor collects the logs even of a refused task, and would print a second error
             return
+        self._is_verifying = False
         async with self._packed(f"tar -czf - -C {shlex.quote(source_dir)} .") as packed:
             for refusal in await asyncio.to_thread(extract_dir, packed, target_dir):
                 self.logger.warning("Skipped a file of %s: %s", source_dir, refusal)

@@ -6,7 +6,8 @@ entries at each start. Here the files are in a workspace, which outlives the ses
 
 import io
 import shlex
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 from pathlib import Path, PurePosixPath
@@ -26,6 +27,7 @@ from agents.sandbox.types import ExecResult, User
 from k8s_agent_sandbox.exceptions import SandboxRequestError
 
 from ._errors import InvalidArgumentError, invalid_argument, mount_error
+from ._manifest_entries import DIGEST_DIRECTORY, PlacedEntry
 from .sandboxes import AsyncSandbox
 from .sandboxes._paths import check_path
 
@@ -34,11 +36,11 @@ __all__ = ["NodeMountsSandboxClient"]
 # The limit in seconds of a command for which the SDK sets none, such as the clone of a repository.
 COMMAND_TIMEOUT = 3600
 # Prints whether its argument is a directory, and whether it is in use: anything but missing or an empty directory.
-PROBE = """
+PROBE = f"""
 if [ -d "$1" ]; then
   echo directory
   names=$(ls -A "$1/") || exit
-  if [ -n "$names" ]; then echo used; fi
+  if [ -n "$names" ] && [ "$names" != {DIGEST_DIRECTORY} ]; then echo used; fi
 elif [ -e "$1" ] || [ -L "$1" ]; then
   echo used
 fi
@@ -54,47 +56,59 @@ class _State(SandboxSessionState):
 
 
 class _KeepsFiles(BaseSandboxSession):
-    """Applies only the entries whose paths are free. The SDK applies entries through both a session and its wrapper."""
+    """Applies entries without replacing edits. The SDK applies entries through both a session and its wrapper."""
+
+    def _entries(self) -> Entries:
+        manifest = self.state.manifest
+        return [(resolve_workspace_path(manifest.root, path), e) for path, e in manifest.validated_entries().items()]
 
     async def _manifest_for_application(self) -> Manifest:
         manifest = self.state.manifest
-        entries = [(resolve_workspace_path(manifest.root, path), e) for path, e in manifest.validated_entries().items()]
-        missing = {path.relative_to(manifest.root): entry for path, entry in await self._missing(entries)}
-        return manifest.model_copy(update={"entries": missing})
+        missing, _ = await self._split(self._entries())
+        return manifest.model_copy(update={"entries": {path.relative_to(manifest.root): e for path, e in missing}})
 
     async def _apply_entry_batch(self, entries: Entries, *, base_dir: Path) -> list[MaterializedFile]:
-        missing = await self._missing(entries)
-        async with self._deleted_on_failure(path for path, _ in missing):
+        async with self._applying(entries, base_dir) as missing:
             return await super()._apply_entry_batch(missing, base_dir=base_dir)
 
     async def _apply_manifest(self, **options: Any) -> MaterializationResult:
-        missing = await self._manifest_for_application()
-        async with self._deleted_on_failure(Path(missing.root, path) for path in missing.entries):
+        async with self._applying(self._entries(), self._manifest_base_dir()):
             return await super()._apply_manifest(**options)
 
     @asynccontextmanager
-    async def _deleted_on_failure(self, paths: Iterable[Path]) -> AsyncIterator[None]:
-        """The next run would skip an incomplete entry. The root stays, because other callers write there."""
+    async def _applying(self, entries: Entries, base_dir: Path) -> AsyncIterator[Entries]:
+        """Updates the entries that are present, and provides the missing ones for the block to write."""
+        missing, present = await self._split(entries)
+        for path, entry in present:
+            await PlacedEntry(self, path, entry, base_dir).update()
         try:
-            yield
+            yield missing
         except Exception:
+            # The next run would skip an incomplete entry. The root stays, because other callers write there.
             root = Path(self.state.manifest.root)
-            await self.exec("rm", "-rf", "--", *(path for path in paths if path != root), shell=False)
+            await self.exec("rm", "-rf", "--", *(path for path, _ in missing if path != root), shell=False)
             raise
+        for path, entry in missing:
+            if not isinstance(entry, Dir):  # a Dir applies its children as a batch
+                await PlacedEntry(self, path, entry, base_dir).record()
 
-    async def _missing(self, entries: Entries) -> list[tuple[Path, BaseEntry]]:
-        missing = []
-        for path, entry in entries:
+    async def _split(self, entries: Entries) -> tuple[Entries, Entries]:
+        """Returns the entries whose paths are free, and the others. An existing Dir stands for its children."""
+        missing, present = [], []
+        pending = deque(entries)
+        while pending:
+            path, entry = pending.popleft()
             if entry.ephemeral or isinstance(entry, Mount):
                 message = f"{path} is ephemeral or a mount, but the workspace stores every entry"
                 raise invalid_argument("manifest", message, remedy="Pass a Secret or a Bucket to create_sandbox().")
             found = (await self._exec_checked_nonzero("sh", "-c", PROBE, "sh", path)).stdout.split()
             if b"directory" in found and isinstance(entry, Dir):
-                children = [(resolve_workspace_path(path, name), child) for name, child in entry.children.items()]
-                missing += await self._missing(children)
+                pending += [(resolve_workspace_path(path, name), child) for name, child in entry.children.items()]
             elif b"used" not in found:
                 missing.append((path, entry))
-        return missing
+            elif not isinstance(entry, Dir):
+                present.append((path, entry))
+        return missing, present
 
 
 class _Wrapper(_KeepsFiles, SandboxSession):
@@ -161,8 +175,8 @@ class NodeMountsSandboxClient(BaseSandboxClient[None]):
     """Runs the sessions of a `SandboxAgent` in a sandbox from `AsyncSandboxClient`.
 
     Pass it as `SandboxRunConfig(client=NodeMountsSandboxClient(sandbox))`. A session never ends the sandbox, and works
-    on the files as they are: the SDK's snapshots have no effect, and an entry of the manifest is written only if its
-    path is missing or an empty directory. The manifest's `root` is the sandbox's workdir.
+    on the files as they are: the SDK's snapshots have no effect, and an entry of the manifest never replaces an
+    edited file. The manifest's `root` is the sandbox's workdir.
     """
 
     backend_id = "node_mounts"

@@ -120,7 +120,7 @@ def test_tasks_that_cannot_run_get_an_error_and_do_not_stop_the_job():
     task("refused", "registry.invalid/other:v1")
     task("missing", image("missing"))
     task("entrypoint", image("bad-entrypoint"))
-    task("full", solution="cat /dev/zero >/big")
+    task("full", check="cat /dev/zero >/big")
     expected = {
         "build": "UnsupportedTaskError: .*docker_image",
         "compose": "UnsupportedTaskError: .*Compose",
@@ -139,6 +139,18 @@ def test_tasks_that_cannot_run_get_an_error_and_do_not_stop_the_job():
     assert found["fine"] == 1
     for name, error in expected.items():
         assert re.match(error, str(found[name])), name
+
+
+def test_an_agent_that_fills_the_disk_counts_in_the_mean():
+    fill = "cat /dev/zero >/big || true"
+    task("full", solution=fill, check="true")
+    task("planted", solution=f"mkdir -p /tests; echo 'echo 1 >/logs/verifier/reward.txt' >/tests/test.sh; {fill}")
+    task("cleaned", solution=f"{fill}; rm /big", check="true")
+    task("fine", check="true")
+    assert outcomes(start_harbor()) == {"full": 0, "planted": 0, "cleaned": 1, "fine": 1}
+    [job] = Path("jobs").glob("*/result.json")
+    [evaluation] = json.loads(job.read_text())["stats"]["evals"].values()
+    assert evaluation["metrics"] == [{"mean": 0.5}]
 
 
 def claimed_pods():

@@ -113,6 +113,31 @@ def test_entries_fill_only_what_is_missing(replica, other, tmp_path):
     assert turn(f"cat {files} docs/added; stat -c %a docs; ls absent 2>&-") == [*5 * ["newer"], "first", "700"]
 
 
+def test_a_changed_entry_replaces_all_but_edited_files(replica, other, tmp_path):
+    source = tmp_path / "source"
+    source.mkdir()
+
+    def turn(text, *names):
+        for old in source.iterdir():
+            old.unlink()
+        for name in names:
+            (source / name).write_text(f"{text}\n")
+            (source / name).chmod(0o755)
+        file = File(content=f"{text}\n".encode())
+        entries = {"d": Dir(children={"file": file, "edited": file, "copy": LocalDir(src=Path("source"))})}
+        model = scripted(shell("grep -r . d | sort"))
+        return outputs(replica(partial(run, SandboxAgent(name="coder", model=model), manifest=Manifest(entries=entries))))
+
+    turn("v1", "kept", "removed")
+    output(other, "echo mine >d/edited")
+    with pytest.warns(UserWarning, match="d/edited keeps its edits"):
+        [files] = turn("v2", "kept", "added")
+    assert files.split() == ["d/copy/added:v2", "d/copy/kept:v2", "d/edited:mine", "d/file:v2"]
+    output(other, "test -x d/copy/added && test -x d/copy/kept && rm d/edited")
+    assert turn("v3")[0].split() == ["d/edited:v3", "d/file:v3"]
+    assert "node-mounts-entries" not in str(other.diff())
+
+
 def test_a_capability_overwrites_nothing_in_a_live_session(replica, other):
     output(other, "mkdir -p .agents/edited && echo newer >.agents/edited/SKILL.md")
     skills = Skills(skills=[Skill(name=name, description=name, content="first\n") for name in ("edited", "added")])
