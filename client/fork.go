@@ -97,7 +97,7 @@ func (c *Workspaces) forkBinding(ctx context.Context, of Checkpoint, pod PodRef,
 	}
 	userPrefix, plain := objectname.Split(origin.Name)
 	prefix := strings.ReplaceAll(fmt.Sprintf("%.52s-fork-", plain), ".", "-")
-	name := userPrefix + cmp.Or(options.Name, prefix+rand.String(nameSuffixLength))
+	name := userPrefix + objectname.Escape(cmp.Or(options.Name, prefix+rand.String(nameSuffixLength)))
 	if err := c.checkNameIsFree(ctx, of.Namespace, name); err != nil {
 		return nil, err
 	}

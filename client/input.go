@@ -14,7 +14,7 @@ func cleanAddresses(m v1alpha1.Mount) {
 	}
 	switch {
 	case m.Git != nil:
-		m.Git.URL = usertext.Value(m.Git.URL)
+		m.Git.URL = usertext.GitURL(m.Git.URL)
 		m.Git.Commit = usertext.Revision(m.Git.Commit)
 	case m.Image != nil:
 		m.Image.Reference = usertext.Value(m.Image.Reference)

@@ -48,15 +48,16 @@ func (u User) Owns(a v1alpha1.Access) bool {
 
 // ObjectName converts a name that a service's user chose to the name of the Workspace or MountSnapshot object. Two
 // users never get the same object name. This package's mounts and calls take object names, so convert every name that
-// comes from a user. If a names an author or no user, ObjectName returns name unchanged.
+// comes from a user. If a names an author or no user, ObjectName only escapes a name such as thread_Abc.
 func ObjectName(a v1alpha1.Access, name string) string {
+	name = objectname.Escape(name)
 	if a.Author != nil {
 		return name
 	}
 	return objectname.Prefix(a.PolicyName(), a.User) + name
 }
 
-// PlainName removes the user prefix that [ObjectName] added, and returns the name that the user chose.
+// PlainName reverses [ObjectName], and returns the name that the user chose.
 func PlainName(object string) string { return objectname.Plain(object) }
 
 func (u User) selector() fields.Selector {

@@ -2,9 +2,6 @@ package grant
 
 import (
 	"net/netip"
-	"net/url"
-	"regexp"
-	"strconv"
 	"strings"
 	"unicode"
 )
@@ -129,86 +126,6 @@ func nfsSource(text string) (cleaned, problem string) {
 		return "", problem
 	}
 	return host + ":/" + joined, ""
-}
-
-// sshLogin matches an SSH address up to its host. The user cannot be mistaken for an option, a path or a transport.
-var sshLogin = regexp.MustCompile(`^(ssh://)?\w[\w.-]{0,63}@`)
-
-// gitSource validates the URL of a repository. It allows only transports that cannot read the
-// node's files or run a command, and nothing that git or ssh could parse as a flag.
-func gitSource(text string) (cleaned, problem string) {
-	if len(text) > maxRemote {
-		return "", "is longer than 2048 bytes: use a shorter URL"
-	}
-	if strings.ContainsFunc(text, isSpaceOrControl) {
-		return "", problemSpace
-	}
-	if strings.ContainsAny(text, `?#\`) {
-		return "", "has a query, a fragment or a backslash: write the URL without it"
-	}
-	if rest, ok := strings.CutPrefix(text, "https://"); ok {
-		return text, urlProblem(rest)
-	}
-	login := sshLogin.FindString(text)
-	if strings.HasPrefix(login, "ssh://") {
-		return text, urlProblem(text[len(login):])
-	}
-	if login != "" && !strings.Contains(text, "://") {
-		host, path, found := cutHost(text[len(login):])
-		if !found || !validHost(host) {
-			return "", problemHost
-		}
-		return text, repositoryProblem(strings.TrimPrefix(path, "/"))
-	}
-	return "", "is not https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH, without a password"
-}
-
-// urlProblem checks host[:port]/path. git and servers decode percent escapes at different stages,
-// so the path must be safe both before and after decoding.
-func urlProblem(rest string) string {
-	authority, path, _ := strings.Cut(rest, "/")
-	if strings.Contains(authority, "@") {
-		return `has credentials in its address: remove the user name or token up to the "@", and name a Secret instead`
-	}
-	host := authority
-	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
-		port, err := strconv.ParseUint(authority[i+1:], 10, 16)
-		if err != nil || port == 0 {
-			return "has a port that is not a number from 1 to 65535"
-		}
-		host = authority[:i]
-	}
-	if !validHost(host) {
-		return problemHost
-	}
-	if problem := repositoryProblem(path); problem != "" {
-		return problem
-	}
-	decoded, err := url.PathUnescape(path)
-	if err != nil {
-		return "has an invalid percent escape: write a percent sign as %25"
-	}
-	if strings.ContainsFunc(decoded, unicode.IsControl) || strings.Contains(decoded, `\`) {
-		return "hides a control character or a backslash in an escape: remove it"
-	}
-	return repositoryProblem(decoded)
-}
-
-// repositoryProblem checks the path of a repository. One trailing slash is allowed.
-func repositoryProblem(path string) string {
-	for segment := range strings.SplitSeq(strings.TrimSuffix(path, "/"), "/") {
-		switch {
-		case segment == "":
-			return "names no repository, or has an empty path segment"
-		case segment == "." || segment == "..":
-			return problemDotSegment
-		case segment == "-":
-			return `is the address of a web page, not of a repository: remove "/-" and the rest`
-		case segment[0] == '-':
-			return `has a path segment that starts with "-"`
-		}
-	}
-	return ""
 }
 
 // cutHost splits host:rest, where an IPv6 host is in brackets.

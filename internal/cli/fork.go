@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
@@ -56,7 +55,7 @@ temporary: it is purged after a day without use, and is in no backup.`,
 	f := cmd.Flags()
 	addCheckpointNumberFlag(cmd, &o.checkpoint, "checkpoint", "`number` of the checkpoint to start from (default: the present state)")
 	f.StringVar(&o.name, "name", "", "name of the fork's new Workspace (default: a generated one)")
-	cmdline.CheckFlag(cmd, "name", func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
+	cmdline.CheckFlag(cmd, "name", checkPlainName)
 	f.BoolVar(&o.temporary, "temporary", false, "make the fork temporary, although it has a --name")
 	f.StringVar(&o.target, "target", "", "name of the directory in the Pod (default: the workspace's last one)")
 	f.StringVar(&o.owner, "owner", "", "UID:GID of the fork's files (default: the Pod's user and group)")

@@ -15,13 +15,13 @@ import (
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/sizeflag"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/usertext"
 )
 
@@ -123,7 +123,7 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f.StringVar(&g.fileMode, "file-mode", "", "octal mode of the files of the kind secret, such as 0440 (default: one with which ssh accepts a key)")
 	checkMode(cmd)
 	for _, flag := range []string{"snapshot", "workspace"} {
-		cmdline.CheckFlag(cmd, flag, func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
+		cmdline.CheckFlag(cmd, flag, checkPlainName)
 	}
 	completeWith(cmd, "source", g.sourceNames)
 	completeWith(cmd, "snapshot", g.objectNames(v1alpha1.GroupVersion, "mountsnapshots"))
@@ -145,8 +145,13 @@ func checkMode(cmd *cobra.Command) {
 func (g *grantOptions) checkedMount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 	g.entry.Source = usertext.Value(g.entry.Source)
 	g.entry.Revision = usertext.Revision(g.entry.Revision)
-	if g.kind == grant.KindBucket {
+	g.entry.Workspace = objectname.Escape(g.entry.Workspace)
+	g.entry.Snapshot = objectname.Escape(g.entry.Snapshot)
+	switch g.kind {
+	case grant.KindBucket:
 		g.entry.Source = usertext.Bucket(g.entry.Source)
+	case grant.KindGit:
+		g.entry.Source = usertext.GitURL(g.entry.Source)
 	}
 	m, err := g.mount(cmd)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && isIndex(refusal.Key) { // an index means nothing on the command line

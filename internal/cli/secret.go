@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/awsconfig"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 	"github.com/datalayer/node-mounts/internal/usertext"
@@ -65,6 +66,8 @@ No flag takes a credential, because it would end up in your shell's history.`,
 	f.StringVar(&k.source, "source", "", "BUCKET, BUCKET/PREFIX, or the address of a repository")
 	f.StringVar(&k.name, "name", "", "name of the Secret (default: derived from the Pod's name and the source)")
 	f.StringVarP(&k.file, "filename", "f", "", "file with the credential, - for standard input")
+	f.StringVar(&k.format, "file-format", "", "format of a bucket's -f: json, csv, or ini, which includes variables (default: json for - and *.json, csv for *.csv, or else ini)")
+	cmdline.CheckOneOf(cmd, "file-format", awsconfig.JSON, awsconfig.CSV, awsconfig.INI)
 	f.StringVar(&k.region, "region", "", "region of the bucket (default: from your AWS configuration)")
 	f.StringVar(&k.endpoint, "endpoint-url", "", "S3 endpoint, if not AWS (default: from your AWS configuration)")
 	f.BoolVar(&k.anonymous, "anonymous", false, "store no keys, and send unsigned requests to a public bucket")
@@ -99,7 +102,7 @@ func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, stri
 	}
 	first, _, _ := strings.Cut(m.Source, "/")
 	if strings.Contains(first, ":") && !bucketAddress.MatchString(m.Source) { // bucket names have no colon
-		m.Kind, m.Source = grant.KindGit, usertext.Value(k.source)
+		m.Kind, m.Source = grant.KindGit, usertext.GitURL(k.source)
 		m.Revision = anyCommit
 		read = k.readRepository
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -26,9 +27,13 @@ const maxCredentialBytes = 64 << 10
 
 const exportCredentialsHint = "`aws configure export-credentials | node-mounts secret … -f -` works with any AWS login method"
 
+// notOnlyToken matches a line of a .env file, or a quote. A token may contain "=" too: Atlassian's have one after mixed
+// case, and Base64 ends with one.
+var notOnlyToken = regexp.MustCompile(`^([A-Z_][A-Z0-9_]*|[a-z_][a-z0-9_]*|\w*(?i:token))=[^=]|["']`)
+
 // credentialFlags holds the flags that locate a credential.
 type credentialFlags struct {
-	file, region, endpoint, sshKey, knownHosts string
+	file, format, region, endpoint, sshKey, knownHosts string
 
 	anonymous, requesterPays bool
 	sseKMSKeyID              string
@@ -108,8 +113,8 @@ func (c *credentialFlags) locateBucket(cmd *cobra.Command) (map[string]string, e
 		if err != nil {
 			return nil, err
 		}
-		if given, err = awsconfig.Parse(text); err != nil {
-			return nil, cmdline.WithHint(err, exportCredentialsHint)
+		if given, err = awsconfig.Parse(text, cmp.Or(c.format, awsconfig.FormatOf(c.file))); err != nil {
+			return nil, cmdline.WithHint(err, "correct it, or name its format with --file-format. "+exportCredentialsHint)
 		}
 	}
 	profile, err := awsconfig.Load(given)
@@ -158,6 +163,9 @@ func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map
 	isURL := bytes.Contains(token, []byte("://")) // a line of ~/.git-credentials
 	if len(token) == 0 || isURL || bytes.ContainsAny(token, " \n\x00") {
 		return nil, cmdline.WithHint(errors.New("the input is not a token"), "pass only the token, or the output of `git credential fill`")
+	}
+	if notOnlyToken.Match(token) {
+		return nil, cmdline.WithHint(errors.New("the input has a variable's name or quotes, not only a token"), "pass only the token")
 	}
 	return map[string][]byte{"token": token}, nil
 }

@@ -13,7 +13,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/rand"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
@@ -84,8 +83,8 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 	name := ""
 	if len(args) > 2 {
 		name = args[2]
-		if len(validation.IsDNS1123Subdomain(name)) > 0 {
-			return cmdline.Usage(fmt.Errorf("%.80q is not a valid snapshot name", name), "use lower-case letters, digits, '-' and '.'")
+		if err := checkPlainName(name); err != nil {
+			return cmdline.Usage(err, "")
 		}
 	}
 	return o.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, op *operation) error {
@@ -117,7 +116,7 @@ func (o *snapshotOptions) take(ctx context.Context, op *operation, name string) 
 	}
 	// The API server's generateName would truncate a derived name.
 	userPrefix, workspace := objectname.Split(o.of.Name)
-	name = cmp.Or(name, client.NewBinding(client.PodRef{Name: workspace}, access).GenerateName+rand.String(5))
+	name = objectname.Escape(cmp.Or(name, client.NewBinding(client.PodRef{Name: workspace}, access).GenerateName+rand.String(5)))
 	if userPrefix != "" || op.actsFor.Name != "" {
 		name = client.ObjectName(access, name)
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
@@ -70,7 +71,15 @@ func (s *session) objectName(name string) string {
 	if name == "" {
 		return ""
 	}
-	return objectname.Prefix(s.actsFor.Policy, s.actsFor.Name) + name
+	return objectname.Prefix(s.actsFor.Policy, s.actsFor.Name) + objectname.Escape(name)
+}
+
+// checkPlainName checks the name of a new workspace or snapshot.
+func checkPlainName(name string) error {
+	if len(validation.IsDNS1123Subdomain(objectname.Escape(name))) > 0 {
+		return fmt.Errorf("%.80q is not a valid name: it is too long, or has more than ASCII letters, digits and -_.:@+=", name)
+	}
+	return nil
 }
 
 // nameArgs returns the name and the flags that select an object in a suggested command. flags is empty or starts with a

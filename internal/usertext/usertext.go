@@ -36,6 +36,13 @@ func Bucket(text string) string {
 	return strings.Trim(strings.TrimPrefix(Value(text), "s3://"), "/")
 }
 
+// accountInURL matches the account's name that Azure DevOps and Bitbucket put into the URL to copy. On other hosts, a
+// user name without a password is usually a token.
+var accountInURL = regexp.MustCompile(`^https://[^/:@]+@((dev\.azure\.com|[\w-]+\.visualstudio\.com|bitbucket\.org)/)`)
+
+// GitURL returns a repository's URL, also as its host's page offers it.
+func GitURL(text string) string { return accountInURL.ReplaceAllString(Value(text), "https://$1") }
+
 var commitID = regexp.MustCompile(`^[[:xdigit:]]{40}$`)
 
 // Revision returns a branch, a tag, or a commit ID in lower case.

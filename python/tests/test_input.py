@@ -95,6 +95,12 @@ def test_a_repository_is_mounted_as_it_was_pasted(
     assert written(served, "git") == {"url": clean, "commit": repository.first}
 
 
+@pytest.mark.parametrize("host", ["dev.azure.com", "team.visualstudio.com", "bitbucket.org"])
+def test_the_account_in_a_hosts_url_is_no_credential(host: str, mount: Mounter, served: Cluster) -> None:
+    assert "error" not in mount("git", f"https://team@{host}/team/app", 40 * "a")
+    assert written(served, "git")["url"] == f"https://{host}/team/app"
+
+
 def test_a_bucket_is_mounted_by_its_uri(mount: Mounter, served: Cluster) -> None:
     assert "error" not in mount("bucket", " s3://lake/2026/photos/\n", "")
     assert written(served, "bucket") == {"name": "lake", "prefix": "2026/photos"}
@@ -118,6 +124,8 @@ def test_a_failed_lookup_names_its_cause(mount: Mounter, repository: Repository)
         (lambda: Empty("a", size=" 1.5 GiB\n"), Empty("a", size="1.5Gi")),
         (lambda: Workspace("a", "a", history_budget="10GiB"), Workspace("a", "a", history_budget="10Gi")),
         (lambda: Workspace("a", "a", git=f"{URL}\n", ref="v1\r\n"), Workspace("a", "a", git=URL, ref="v1")),
+        (lambda: Workspace("a", "a", idle_ttl=86400), Workspace("a", "a", idle_ttl=timedelta(days=1))),
+        (lambda: Workspace("a", "a", save_interval=9.5), Workspace("a", "a", save_interval=timedelta(seconds=10))),
         (lambda: Image("a", "python:3.13\n"), Image("a", "python:3.13")),
         (lambda: Bucket("a", "s3://lake/2026/", "photos"), Bucket("a", "lake", "2026/photos")),
         (lambda: Bucket("a", "s3://lake/a/", "/b/"), Bucket("a", "lake", "a/b")),
@@ -135,10 +143,11 @@ def test_an_ambiguous_unit_is_named(size: str, unit: str) -> None:
         Empty("a", size=size)
 
 
-@pytest.mark.parametrize("timeout", ["90", timedelta(seconds=90)])
-def test_a_timeout_is_a_number_of_seconds(timeout: Any, either: Client) -> None:
+def test_a_timeout_is_a_number_of_seconds_or_a_timedelta(either: Client, pod: str) -> None:
+    assert either.status(pod, timeout=timedelta(seconds=90)) == either.status(pod, timeout=90)
+    text: Any = "90"
     with pytest.raises(InvalidArgumentError, match="number of seconds"):
-        either.status("pod", timeout=timeout)
+        either.status(pod, timeout=text)
 
 
 @pytest.mark.parametrize(
@@ -146,13 +155,13 @@ def test_a_timeout_is_a_number_of_seconds(timeout: Any, either: Client) -> None:
     [
         lambda runtime, timeout: runtime.run("true", timeout, None, None, []),
         lambda runtime, timeout: runtime.run("true", 60, timeout, None, []),
-        lambda runtime, timeout: runtime.start("true", timeout, None, []),
+        lambda runtime, timeout: runtime.send_request("GET", "health", timeout=timeout),
         lambda runtime, timeout: Claims.fork(MagicMock(), runtime, None, None, timeout),
     ],
 )
-def test_the_timeout_of_a_sandbox_is_a_number_of_seconds(call: Callable[[Runtime, timedelta], Any]) -> None:
+def test_the_timeout_of_a_sandbox_is_no_text(call: Callable[[Runtime, str], Any]) -> None:
     with pytest.raises(InvalidArgumentError, match="number of seconds"):
-        asyncio.run(call(Runtime(MagicMock(), AsyncMock(), None), timedelta(seconds=90)))
+        asyncio.run(call(Runtime(MagicMock(), AsyncMock(), None), "90"))
 
 
 @pytest.mark.parametrize("url", ["-oProxyCommand@host:a", "ssh://-o@host/a", "ssh://ada:hunter2@host/a"])

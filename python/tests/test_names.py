@@ -4,6 +4,7 @@ import io
 import json
 import secrets
 import textwrap
+import uuid
 from collections.abc import Callable
 from typing import Any
 
@@ -22,6 +23,7 @@ from node_mounts import (
     Workspace,
     object_name,
 )
+from node_mounts._object_names import Names
 
 
 @pytest.fixture
@@ -39,6 +41,20 @@ def rival(served: Cluster) -> Client:
 def test_names_match_the_vectors_of_all_languages() -> None:
     for vector in json.loads((REPOSITORY / "internal/contract/objectname/testdata/vectors.json").read_text()):
         assert object_name(vector["policy"], vector["user"], vector["name"]) == vector["object"]
+        assert Names(vector["policy"], vector["user"]).to_plain(vector["object"]) == vector["name"]
+
+
+@pytest.mark.parametrize("name", ["thread_Abc123", "01ARZ3NDEKTSV4RRFFQ69G5FAV", uuid.UUID(int=7)])
+def test_an_identifier_names_a_workspace(name: Any, served: Cluster, mounts: Client, pod: str) -> None:
+    user = f"user-{secrets.token_hex(4)}"
+    assert mounts.mount(pod, Workspace("work", name, size="16Mi"), user=user).workspaces == {"work": str(name)}
+    save_files(served, object_name("assistants", user, name), plan="first")
+    assert mounts.read("plan", workspace=name, user=user) == b"first"
+    assert mounts.snapshot_workspace(name, user=user).name.startswith(str(name))
+    mounts.fork(name, pod, name="Fork_1", target="fork", user=user)
+    assert {(w.name, w.parent) for w in mounts.workspaces(user=user)} == {(str(name), None), ("Fork_1", str(name))}
+    with pytest.raises(MountError, match="the Workspace Typo_1 does not exist"):
+        mounts.checkpoints("Typo_1", user=user)
 
 
 def test_no_user_can_take_another_users_name(served: Cluster, mounts: Client, pod: str) -> None:

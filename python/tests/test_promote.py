@@ -79,7 +79,7 @@ def test_only_a_named_fork_is_kept(mounts: Client, family: Family, pod: str) -> 
     mounts.fork(family.parent, pod, name=asked, target="asked", temporary=True, user="ada")
     statuses = [mounts.workspace(name, user="ada") for name in (named, asked, family.fork)]
     assert [(w.temporary, w.idle_ttl) for w in statuses] == [(False, None), *[(True, timedelta(days=1))] * 2]
-    with pytest.raises(MountError, match="WorkspaceConflict.*temporary is true"):
+    with pytest.raises(MountError, match=r"WorkspaceConflict.*temporary is true"):
         mounts.fork(family.parent, pod, name=asked, target="asked", user="ada")
 
     mounts.unmount(pod, "work", "named", "asked", user="ada")
@@ -167,7 +167,7 @@ class FakeSandbox:
 
     def promote(self, force: bool) -> Rewound:
         rewind = _rewind.Rewind(cast(Any, SimpleNamespace(session=self)), self._mounts._call, True, 60)
-        return run_blocking(rewind.to_fork(self, None, force))
+        return run_blocking(rewind.to_fork(self, None, force, False))
 
     @asynccontextmanager
     async def _pause(self, *_: object) -> AsyncIterator[Report]:

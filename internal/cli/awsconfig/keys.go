@@ -6,23 +6,47 @@ import (
 	"encoding/csv"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"path/filepath"
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 )
 
-// Parse returns the one access key in a decoded file, with the region and endpoint beside it. The file is the JSON of
-// the AWS CLI, the CSV of the console, or the variables or the profile of the access portal. No error quotes the file.
-func Parse(text []byte) (Profile, error) {
+// The formats of key files.
+const (
+	JSON = "json" // of the AWS CLI
+	CSV  = "csv"  // of the console
+	INI  = "ini"  // the variables or the profile of the access portal
+)
+
+// FormatOf returns the format that a file's name implies. "-" is standard input, which takes the AWS CLI's output.
+func FormatOf(file string) string {
+	switch extension := strings.ToLower(filepath.Ext(file)); {
+	case file == "-" || extension == ".json":
+		return JSON
+	case extension == ".csv":
+		return CSV
+	}
+	return INI
+}
+
+// Parse returns the one access key in a decoded file, with the region and endpoint beside it. No error quotes the file.
+func Parse(text []byte, format string) (Profile, error) {
+	read := map[string]func([]byte) ([]map[string]string, error){JSON: readJSON, CSV: readCSV, INI: readINI}[format]
+	records, err := read(text)
+	if err != nil {
+		return Profile{}, fmt.Errorf("the input is not valid %s: %w", strings.ToUpper(format), err)
+	}
 	var found []Profile
-	for _, record := range records(text) {
+	for _, record := range records {
 		if p := profileOf(record); p.Keys[awscreds.KeyAccessKeyID] != "" {
 			found = append(found, p)
 		}
 	}
 	switch {
 	case len(found) == 0:
-		return Profile{}, errors.New("the input has no access key ID: pass the JSON, the CSV or the variables that AWS gives you")
+		return Profile{}, fmt.Errorf("the input, read as %s, has no access key ID", strings.ToUpper(format))
 	case len(found) > 1:
 		return Profile{}, errors.New("the input has several access keys: pass one, or omit -f and select a profile with AWS_PROFILE")
 	case found[0].Keys[awscreds.KeySecretAccessKey] == "":
@@ -31,33 +55,43 @@ func Parse(text []byte) (Profile, error) {
 	return found[0], nil
 }
 
-// records returns the named values of each JSON object, CSV row or INI section.
-func records(text []byte) (all []map[string]string) {
+// readJSON returns the named strings of each object.
+func readJSON(text []byte) ([]map[string]string, error) {
 	var object map[string]any
-	if json.Unmarshal(text, &object) == nil {
-		return jsonRecords(object)
+	err := json.Unmarshal(text, &object)
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok { // it quotes one character
+		return nil, fmt.Errorf("line %d: %w", 1+bytes.Count(text[:syntax.Offset], []byte("\n")), err)
 	}
-	if rows, err := csv.NewReader(bytes.NewReader(text)).ReadAll(); err == nil && len(rows) > 1 && len(rows[0]) > 1 {
-		for _, row := range rows[1:] {
-			record := map[string]string{}
-			for i, name := range rows[0] {
-				record[name] = row[i]
-			}
-			all = append(all, record)
+	return jsonRecords(object), nil // any other value has no key
+}
+
+// readCSV returns the values of each row, named by the first row.
+func readCSV(text []byte) (all []map[string]string, err error) {
+	rows, err := csv.NewReader(bytes.NewReader(text)).ReadAll()
+	for _, row := range rows[min(1, len(rows)):] {
+		record := map[string]string{}
+		for i, name := range rows[0] {
+			record[name] = row[i]
 		}
-		return all
+		all = append(all, record)
 	}
-	// The colon in PowerShell's prefix would end the key.
-	if file, err := parseINI(strings.NewReplacer("$Env:", "", "$env:", "").Replace(string(text))); err == nil {
-		for _, section := range file.Sections() {
-			record := section.KeysHash()
-			if endpoint := serviceEndpoint(file, record); endpoint != "" {
-				record["endpoint_url"] = endpoint
-			}
-			all = append(all, record)
+	return all, err
+}
+
+// readINI returns the values of each section.
+func readINI(text []byte) (all []map[string]string, err error) {
+	file, err := parseINI(string(text), "=") // the colon of PowerShell's $Env: ends no name
+	if err != nil {
+		return nil, err
+	}
+	for _, section := range file.Sections() {
+		record := section.KeysHash()
+		if endpoint := serviceEndpoint(file, record); endpoint != "" {
+			record["endpoint_url"] = endpoint
 		}
+		all = append(all, record)
 	}
-	return all
+	return all, nil
 }
 
 func jsonRecords(object map[string]any) (all []map[string]string) {
@@ -76,7 +110,7 @@ func jsonRecords(object map[string]any) (all []map[string]string) {
 // profileOf picks the credentials, the region and the endpoint from a record. Their names differ only in case,
 // separators and prefixes, as in AccessKeyId, "Access key ID" and "export AWS_ACCESS_KEY_ID".
 func profileOf(record map[string]string) Profile {
-	bare := strings.NewReplacer("export ", "", "set ", "", "aws_", "", "credential_", "", "_", "", "-", "", " ", "")
+	bare := strings.NewReplacer("$env:", "", "export ", "", "set ", "", "aws_", "", "credential_", "", "_", "", "-", "", " ", "")
 	values := map[string]string{}
 	for name, value := range record {
 		values[bare.Replace(strings.ToLower(name))] = value

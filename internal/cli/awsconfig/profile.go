@@ -105,17 +105,19 @@ func readFile(variable, name string) (*ini.File, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the AWS CLI's settings: %w", err)
 	}
-	parsed, err := parseINI(string(text))
+	parsed, err := parseINI(string(text), "=:")
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", file, err)
 	}
 	return parsed, nil
 }
 
-// parseINI parses the dialect of the AWS CLI, in which '#' and ';' may be part of a value.
-func parseINI(text string) (*ini.File, error) {
+// parseINI parses the dialect of the AWS CLI, in which '#' and ';' may be part of a value. No key or address contains a
+// space, so they start a comment after one.
+func parseINI(text, delimiters string) (*ini.File, error) {
 	options := ini.LoadOptions{
-		InsensitiveKeys: true, AllowNestedValues: true, IgnoreInlineComment: true, IgnoreContinuation: true, SkipUnrecognizableLines: true,
+		KeyValueDelimiters: delimiters, SpaceBeforeInlineComment: true,
+		InsensitiveKeys: true, AllowNestedValues: true, IgnoreContinuation: true, SkipUnrecognizableLines: true,
 	}
 	file, err := ini.LoadSources(options, dedent(text))
 	if err != nil {

@@ -6,15 +6,43 @@ package objectname
 import (
 	"crypto/sha256"
 	"fmt"
+	"net/url"
 	"regexp"
+	"strings"
 )
 
 const prefixPattern = `u--[-.a-z0-9]+?\.[0-9a-f]{24}\.`
 
-var (
-	leadingPrefix   = regexp.MustCompile("^" + prefixPattern)
-	commandOrPrefix = regexp.MustCompile("(`[^`]*`)|\\b" + prefixPattern)
+const (
+	escapeMark = "e--"
+	dnsLabel   = `[a-z0-9]([-a-z0-9]*[a-z0-9])?`
 )
+
+var (
+	leadingPrefix    = regexp.MustCompile("^" + prefixPattern)
+	commandOrDerived = regexp.MustCompile("`[^`]*`|\\b" + prefixPattern + `|\b` + escapeMark + `[-a-z0-9]+`)
+	plainName        = regexp.MustCompile(`^[-\w.:@+=]+$`) // no shell or terminal interprets these characters
+	dnsName          = regexp.MustCompile(`^` + dnsLabel + `(\.` + dnsLabel + `)*$`)
+	needsEscape      = regexp.MustCompile(`[^a-z0-9]`)
+)
+
+// Escape turns a plain name, such as thread_Abc, into one that Kubernetes accepts. It leaves a name as it is if
+// Kubernetes accepts it already, or if it has a character that no plain name may have.
+func Escape(name string) string {
+	if dnsName.MatchString(name) || !plainName.MatchString(name) {
+		return name
+	}
+	return escapeMark + needsEscape.ReplaceAllStringFunc(name, func(c string) string { return fmt.Sprintf("-%x", c) })
+}
+
+// unescape reverses Escape, and leaves any name that Escape does not produce.
+func unescape(name string) string {
+	plain, err := url.PathUnescape(strings.ReplaceAll(strings.TrimPrefix(name, escapeMark), "-", "%"))
+	if err != nil || Escape(plain) != name {
+		return name
+	}
+	return plain
+}
 
 // Prefix returns what precedes each plain name of a service's user, or "" if user is "".
 func Prefix(policy, user string) string {
@@ -25,10 +53,10 @@ func Prefix(policy, user string) string {
 	return fmt.Sprintf("u--%s.%x.", policy, digest[:12])
 }
 
-// Split returns the two parts of an object's name. The prefix is "" unless the name is derived.
+// Split returns the prefix of an object's name, or "", and the name that its user has chosen.
 func Split(name string) (prefix, plain string) {
 	prefix = leadingPrefix.FindString(name)
-	return prefix, name[len(prefix):]
+	return prefix, unescape(name[len(prefix):])
 }
 
 // Plain returns the name that an object's user has chosen.
@@ -39,4 +67,6 @@ func Plain(name string) string {
 
 // PlainText replaces the derived names in a message with the plain ones. Commands in backticks stay as they are,
 // because kubectl needs the object's name.
-func PlainText(message string) string { return commandOrPrefix.ReplaceAllString(message, "$1") }
+func PlainText(message string) string {
+	return commandOrDerived.ReplaceAllStringFunc(message, Plain)
+}

@@ -2,8 +2,11 @@ package objectname_test
 
 import (
 	"encoding/json"
+	"math/rand/v2"
 	"os"
 	"testing"
+
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
@@ -18,7 +21,7 @@ func TestNamesMatchTheVectorsOfAllLanguages(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, v := range vectors {
-		if got := objectname.Prefix(v.Policy, v.User) + v.Name; got != v.Object {
+		if got := objectname.Prefix(v.Policy, v.User) + objectname.Escape(v.Name); got != v.Object {
 			t.Errorf("%+v has the object %s", v, got)
 		}
 		if got := objectname.Plain(v.Object); got != v.Name {
@@ -28,9 +31,24 @@ func TestNamesMatchTheVectorsOfAllLanguages(t *testing.T) {
 }
 
 func TestAMessageKeepsTheObjectsNameOnlyInCommands(t *testing.T) {
-	name := objectname.Prefix("assistants", "ada") + "app"
+	name := objectname.Prefix("assistants", "ada") + objectname.Escape("My_app")
 	command := "`kubectl describe workspace " + name + "`"
-	if got := objectname.PlainText(name + " is not ready: " + command); got != "app is not ready: "+command {
+	if got := objectname.PlainText(name + " is not ready: " + command); got != "My_app is not ready: "+command {
 		t.Error(got)
+	}
+}
+
+func TestEveryPlainNameIsValidAndListedAsItWasChosen(t *testing.T) {
+	const alphabet = "ae0fAZ--__.:@+="
+	random := rand.New(rand.NewPCG(1, 1))
+	for range 5000 {
+		name := make([]byte, 1+random.IntN(8))
+		for i := range name {
+			name[i] = alphabet[random.IntN(len(alphabet))]
+		}
+		object := objectname.Prefix("assistants", "ada") + objectname.Escape(string(name))
+		if problems := validation.IsDNS1123Subdomain(object); len(problems) > 0 || objectname.Plain(object) != string(name) {
+			t.Fatalf("%s has the object %s, which is listed as %s: %v", name, object, objectname.Plain(object), problems)
+		}
 	}
 }

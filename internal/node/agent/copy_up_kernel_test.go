@@ -238,7 +238,9 @@ func TestACopyOfARepositoryGetsItsDatabasesAndNamesWhatLacksContent(t *testing.T
 	lfs := &gitserver.LFS{}
 	n := newGitNode(t, &gitserver.HTTPS{LFS: lfs})
 	enableCopyOnWrite(n.Node)
-	file := func(name, content string) gitserver.Entry { return gitserver.Entry{Mode: "100644", Name: name, ID: n.repo.Blob(content)} }
+	file := func(name, content string) gitserver.Entry {
+		return gitserver.Entry{Mode: "100644", Name: name, ID: n.repo.Blob(content)}
+	}
 	n.commit = n.repo.Commit("main", n.repo.RawTree(
 		file(".gitattributes", "*.bin filter=lfs"), file(".gitmodules", ""), file("app.db", "1"),
 		gitserver.Entry{Mode: "160000", Name: "lib", ID: n.commit}, file("model.bin", lfs.Pointer("weights", "weights")),

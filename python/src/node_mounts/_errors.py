@@ -5,6 +5,7 @@ import warnings
 from collections.abc import Sequence
 from typing import Any
 
+from ._name_escapes import ESCAPED_NAME, unescape
 from ._reasons import REMEDIES, Reason
 
 
@@ -271,9 +272,9 @@ def check_types(argument: str, values: Sequence[object], types: type | tuple[typ
             raise invalid_argument(argument, f"one of the {argument} is a {type(value).__name__}", remedy=remedy)
 
 
-_COMMAND_OR_PREFIX = re.compile(r"(`[^`]*`)|\bu--[-.a-z0-9]+?\.[0-9a-f]{24}\.")
+_COMMAND_OR_DERIVED = re.compile(rf"(`[^`]*`)|\bu--[-.a-z0-9]+?\.[0-9a-f]{{24}}\.|\b({ESCAPED_NAME})")
 
 
 def plain_text(message: str) -> str:
     """Replaces derived names with plain ones, except in commands in backticks: kubectl needs the object's name."""
-    return _COMMAND_OR_PREFIX.sub(r"\1", message)
+    return _COMMAND_OR_DERIVED.sub(lambda found: found[1] or unescape(found[2] or ""), message)

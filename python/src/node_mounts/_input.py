@@ -1,10 +1,15 @@
 """Cleans arguments as people paste them. In Go, the packages usertext and sizeflag do that."""
 
+import math
 import re
 import time
+from datetime import timedelta
 from typing import SupportsFloat
 
 from ._errors import invalid_argument
+
+# A number counts seconds.
+Duration = float | timedelta
 
 
 def clean_text(text: str) -> str:
@@ -24,11 +29,32 @@ def clean_size(argument: str, size: str, target: str) -> str:
     return parts[1] + parts[2].removesuffix("B")
 
 
-def deadline_after(timeout: float) -> float:
+def to_seconds(duration: Duration, argument: str = "timeout") -> float:
+    """Returns a duration in seconds. Raises InvalidArgumentError for a value that is none."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, bool) or not isinstance(duration, SupportsFloat):
+        message = f"the {argument} must be a number of seconds or a timedelta, not {type(duration).__name__}"
+        raise invalid_argument(argument, message)
+    return float(duration)
+
+
+def whole_seconds(duration: Duration, argument: str) -> int:
+    """Rounds a duration up, for a field of the API."""
+    seconds = to_seconds(duration, argument)
+    if not 0 < seconds < math.inf:
+        raise invalid_argument(argument, f"the {argument} must be positive and finite")
+    return math.ceil(seconds)
+
+
+def deadline_after(timeout: Duration) -> float:
     """Returns the value of time.monotonic() at which a call's timeout ends."""
-    if not isinstance(timeout, SupportsFloat):
-        raise invalid_argument("timeout", f"the timeout must be a number of seconds, not {type(timeout).__name__}")
-    return time.monotonic() + float(timeout)
+    return time.monotonic() + to_seconds(timeout)
+
+
+def clean_git_url(url: str) -> str:
+    """Removes the account's name that Azure DevOps and Bitbucket put into the URL to copy. It is no credential."""
+    return re.sub(r"^https://[^/:@]+@(?=(dev\.azure\.com|[\w-]+\.visualstudio\.com|bitbucket\.org)/)", "https://", url)
 
 
 def split_bucket(name: str, prefix: str | None) -> tuple[str, str | None]:

@@ -2,16 +2,17 @@
 
 import hashlib
 import json
-import math
 import re
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
 from typing import Any, ClassVar
+from uuid import UUID
 
 from ._checkpoints import select_checkpoint
 from ._errors import check_types, invalid_argument
-from ._input import clean_size, clean_text, split_bucket
+from ._input import Duration, clean_git_url, clean_size, clean_text, split_bucket, whole_seconds
+from ._name_escapes import PLAIN_NAME
 from ._object_names import Names
 from ._types import Checkpoint, Json
 
@@ -154,6 +155,7 @@ class Git(_Copyable):
         super().__post_init__()
         if not isinstance(self.url, str):
             raise invalid_argument("url", f"the url must be a string, not {type(self.url).__name__}")
+        object.__setattr__(self, "url", clean_git_url(self.url))
         if not isinstance(self.ref, str):
             raise invalid_argument("ref", f"the ref must be a string, not {type(self.ref).__name__}")
         if self.token is not None or self.username is not None:
@@ -300,7 +302,7 @@ class Workspace(_Sized):
     """An access token for resolving `ref`. The node does not receive it, so `secret_name` is required too."""
     username: str | None = None
     """The user name for `token`. Defaults to "x-access-token"."""
-    save_interval: timedelta | None = None
+    save_interval: Duration | None = None
     """The time between automatic saves while the workspace is mounted. Defaults to one minute."""
     keep_last: int | None = None
     """How many of the newest checkpoints are kept, from 1 to 200.
@@ -322,7 +324,7 @@ class Workspace(_Sized):
 
     Omitting it keeps the current setting, which is initially four times `size`.
     """
-    idle_ttl: timedelta | None = None
+    idle_ttl: Duration | None = None
     """Deletes the workspace after it has been unused for this long.
 
     Omitting `idle_ttl` keeps the current TTL. A temporary workspace defaults to one day, and its files are purged. The
@@ -332,8 +334,10 @@ class Workspace(_Sized):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        if not isinstance(self.name, str) or not re.fullmatch("([a-z0-9][-.a-z0-9]*)?", self.name):
-            raise invalid_argument("name", "the name needs lower-case letters, digits, '-' and '.'", self.target)
+        if isinstance(self.name, UUID):
+            object.__setattr__(self, "name", str(self.name))
+        if not isinstance(self.name, str) or not PLAIN_NAME.fullmatch(self.name or "-"):
+            raise invalid_argument("name", "a name consists of ASCII letters, digits and -_.:@+=", self.target)
         if self.fork and not self.name:
             object.__setattr__(self, "temporary", True)
         if not (self.name or self.temporary):
@@ -347,10 +351,9 @@ class Workspace(_Sized):
         has_git_secret = self.secret_name and not self.snapshot
         if self.git is None and any([self.ref, self.branch, self.depth, has_git_secret, self.token, self.username]):
             raise invalid_argument("git", "ref, branch, depth, secret_name and token require git", self.target)
-        if not isinstance(self.save_interval, timedelta | None):
-            raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
-        if not isinstance(self.idle_ttl, timedelta | None):
-            raise invalid_argument("idle_ttl", "the idle_ttl must be a timedelta", self.target)
+        for name in ("save_interval", "idle_ttl"):
+            if (duration := getattr(self, name)) is not None:
+                object.__setattr__(self, name, timedelta(seconds=whole_seconds(duration, name)))
 
     def to_dict(self) -> Json:
         """Returns the mount as an entry of a MountBinding's `spec.mounts`, including the workspace's template."""
@@ -391,9 +394,9 @@ class Workspace(_Sized):
             "fork": None if self.fork is None else _present(_fork_source(self.fork) | lifetime),
             "temporary": self.temporary or None,
             "size": None if self.size is None else str(self.size),
-            "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),
+            "saveIntervalSeconds": None if interval is None else whole_seconds(interval, "save_interval"),
             "history": _present(history) or None,
-            "idleTTLSeconds": None if self.idle_ttl is None else math.ceil(self.idle_ttl.total_seconds()),
+            "idleTTLSeconds": None if self.idle_ttl is None else whole_seconds(self.idle_ttl, "idle_ttl"),
         }
         return _present(template)
 

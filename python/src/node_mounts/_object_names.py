@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from ._errors import invalid_argument
+from ._name_escapes import escape, unescape
 
 _PREFIX = "u--"
 
@@ -34,9 +35,9 @@ def object_name(policy: str, user: str | None, name: str) -> ObjectName:
         if str(name).startswith(_PREFIX):  # a user may have chosen the name of another's object as a plain name
             remedy = "Pass the plain name with user=, or ObjectName(...) if no user has chosen this string."
             raise invalid_argument("user", f"`{name}` belongs to a user, but the call names none", remedy=remedy)
-        return ObjectName(name)
+        return ObjectName(escape(str(name)))
     digest = hashlib.sha256(str(user).encode()).hexdigest()[:24]
-    return ObjectName(f"{_PREFIX}{policy}.{digest}.{name}")
+    return ObjectName(f"{_PREFIX}{policy}.{digest}.{escape(str(name))}")
 
 
 @dataclass(frozen=True)
@@ -58,7 +59,7 @@ class Names:
         """Removes this user's prefix from an object's name. Any other object's name is returned as an ObjectName."""
         prefix = self.to_object("")
         is_own = name.startswith(prefix) if self.user else not name.startswith(_PREFIX)
-        return str(name.removeprefix(prefix)) if is_own else ObjectName(name)
+        return unescape(str(name.removeprefix(prefix))) if is_own else ObjectName(name)
 
     def to_claim(self, workspace: str) -> str:
         """Returns the name of this user's SandboxClaim whose workdir is the workspace."""

@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
 from functools import partial
 
 from kubernetes.utils import parse_quantity
@@ -39,7 +38,7 @@ from ._errors import (
 from ._export import Export
 from ._git_hosts import check_host
 from ._history import History
-from ._input import deadline_after
+from ._input import Duration, deadline_after
 from ._keys import withdraw_unmounted
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._object_names import qualified
@@ -82,7 +81,12 @@ class Operations:
     """One call of a client. It writes what it wants and waits, and never undoes a write."""
 
     def __init__(
-        self, transport: Transport, policy: str, namespace: str, progress: Callable[[Progress], object], timeout: float
+        self,
+        transport: Transport,
+        policy: str,
+        namespace: str,
+        progress: Callable[[Progress], object],
+        timeout: Duration,
     ) -> None:
         self.api = Api(transport, deadline_after(timeout))
         self.retained = Retained(self.api, policy, namespace)
@@ -337,7 +341,7 @@ class Operations:
         return f"{prefix}-{secrets.token_hex(4)}"
 
     async def snapshot(
-        self, of: Destination, target: str, name: str | None, ttl: timedelta | None, user: str | None
+        self, of: Destination, target: str, name: str | None, ttl: Duration | None, user: str | None
     ) -> Snapshot:
         scope = await self._scope(of, user, "of")
         for binding in await self._bindings_with(scope, [target], is_same_user):

@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass
 from pathlib import Path
+from uuid import UUID
 
 from kubernetes import config
 
@@ -61,8 +62,9 @@ def default_namespace() -> str:
         return "default"
 
 
-def split_name(name: str, namespace: str, argument: str) -> tuple[str, str]:
+def split_name(name: str | UUID, namespace: str, argument: str) -> tuple[str, str]:
     """Returns the name and the namespace in "NAME" or "NAMESPACE/NAME"."""
+    name = str(name) if isinstance(name, UUID) else name
     if not isinstance(name, str) or not re.fullmatch("([^/]+/)?[^/]+", name):
         raise invalid_argument(argument, f'{name!r} is neither "NAME" nor "NAMESPACE/NAME"')
     prefix, _, rest = name.rpartition("/")

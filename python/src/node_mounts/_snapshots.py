@@ -1,13 +1,12 @@
 """What the clients do with MountSnapshot objects."""
 
-import math
 import secrets
-from datetime import timedelta
 
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
 from ._checkpoints import select_checkpoint
 from ._errors import NodeMountsError, WaitTimeoutError, api_error, invalid_argument, plain_text, timeout_error, warn
 from ._history import History
+from ._input import Duration, whole_seconds
 from ._object_names import Names, ObjectName, qualified
 from ._retained import Deletion, check_owner, until_deleted, warn_of_missing
 from ._scope import find_access, is_same_user, split_name
@@ -31,7 +30,7 @@ class Snapshots:
         checkpoint: Checkpoint | int | None,
         recovered: str | None,
         name: str | None,
-        ttl: timedelta | None,
+        ttl: Duration | None,
         user: str | None,
     ) -> Snapshot:
         workspace, namespace = split_name(workspace, self._namespace, "workspace")
@@ -43,11 +42,9 @@ class Snapshots:
             source |= select_checkpoint(checkpoint, workspace, namespace, "checkpoint")
         if recovered is not None:
             source["recovered"] = recovered
-        if ttl is not None and not isinstance(ttl, timedelta):
-            raise invalid_argument("ttl", f"the ttl must be a timedelta, not {type(ttl).__name__}")
         spec: Json = {"workspace": source} | await find_access(self._api, self._policy, user)
         if ttl is not None:
-            spec["ttlSeconds"] = math.ceil(ttl.total_seconds())
+            spec["ttlSeconds"] = whole_seconds(ttl, "ttl")
         if checkpoint is None and recovered is None:  # the controller takes the newest checkpoint
             try:
                 await self._history.save(qualified(namespace, workspace), None, user)

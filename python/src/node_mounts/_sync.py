@@ -4,7 +4,6 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from datetime import timedelta
 from functools import partial
 from typing import Any, Self
 
@@ -15,6 +14,7 @@ from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, Repeated, T, response_error, 
 from ._errors import NodeMountsError, api_error
 from ._export import MAX_READ_BYTES
 from ._history import promotion_overrides
+from ._input import Duration
 from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
@@ -58,7 +58,7 @@ class Client:
     - Pods, workspaces and snapshots are named as "NAME" or "NAMESPACE/NAME".
     - `user` is the user that a service acts for, which requires the RBAC verb `delegate` on the policy. Ordinary users
       omit it. Workspace and snapshot names are private to each `user`, so pass the same `user` to every call.
-    - `timeout` is in seconds.
+    - `timeout`, like every duration, is a number of seconds or a `timedelta`.
 
     Calls raise `InvalidArgumentError` for an invalid argument, `MountError` if the operation fails, `ApiError` if a
     Kubernetes request fails, and `WaitTimeoutError` after `timeout`. A call that fails or is interrupted undoes
@@ -78,7 +78,7 @@ class Client:
         namespace = namespace or ("default" if api_client else default_namespace())
         self._call = partial(Operations, _Transport(self._api_client), policy, namespace, progress)
 
-    def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounted":
+    def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: Duration = 120) -> "Mounted":
         """Mounts directories into a Pod or a sandbox, and waits until all of them are mounted.
 
         Use the result as a context manager to unmount at the end of a block.
@@ -88,7 +88,7 @@ class Client:
         """
         return Mounted(*run_blocking(self._call(timeout).mount(into, mounts, user)), self)
 
-    def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
+    def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: Duration = 120) -> list[str]:
         """Unmounts `targets`, waits for the unmounts, and returns the targets that were found.
 
         The mounts may come from this package, the CLI or the Go client. Writable copies keep their changes. For a
@@ -99,16 +99,16 @@ class Client:
         """
         return run_blocking(self._call(timeout).unmount(of, targets, user))
 
-    def status(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> Status:
+    def status(self, of: Destination, *, user: str | None = None, timeout: Duration = 120) -> Status:
         """Returns the current state of a Pod or a sandbox and its mounts, without waiting for them to be ready."""
         return run_blocking(self._call(timeout).status(of, user))
 
-    def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
+    def copies(self, of: Destination, *, user: str | None = None, timeout: Duration = 120) -> list[Copy]:
         """Lists the user's writable copies in a Pod: unmounted copies, and copies that a client mounted."""
         return run_blocking(self._call(timeout).copies(of, user))
 
     def discard(
-        self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
+        self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: Duration = 120
     ) -> list[Copy]:
         """Unmounts writable copies, deletes their changes, and returns the discarded copies.
 
@@ -117,7 +117,7 @@ class Client:
         """
         return run_blocking(self._call(timeout).discard(of, copies, user))
 
-    def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
+    def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: Duration = 120) -> None:
         """Deletes the changes in the writable copy at `target`, and waits for a fresh copy of the same base.
 
         Raises `MountError` if no copy is mounted there, and `InvalidArgumentError` if the mount is a workspace.
@@ -130,9 +130,9 @@ class Client:
         target: str,
         *,
         name: str | None = None,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Snapshot:
         """Saves the workspace that is mounted at `target`, and copies the checkpoint into a snapshot.
 
@@ -151,7 +151,7 @@ class Client:
         name: str = "",
         target: str | None = None,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
         **options: Any,
     ) -> "Mounted":
         """Creates a fork of a workspace, and mounts the fork into a Pod or a sandbox.
@@ -165,7 +165,7 @@ class Client:
         return Mounted(*run_blocking(self._call(timeout).fork(workspace, into, name, target, user, options)), self)
 
     def delete_snapshot(
-        self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
+        self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: Duration = 120
     ) -> bool:
         """Deletes a snapshot, if it exists, and permanently purges its content unless `retain` is true.
 
@@ -175,7 +175,12 @@ class Client:
         return run_blocking(self._call(timeout).snapshots.delete(snapshot, user, retain=retain))
 
     def workspaces(
-        self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
+        self,
+        *,
+        user: str | None = None,
+        author: str | None = None,
+        namespace: str | None = None,
+        timeout: Duration = 120,
     ) -> list[WorkspaceStatus]:
         """Lists the workspaces in a namespace.
 
@@ -184,12 +189,12 @@ class Client:
         """
         return run_blocking(self._call(timeout).workspaces.find(namespace, user, author))
 
-    def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
+    def workspace(self, workspace: str, *, user: str | None = None, timeout: Duration = 120) -> WorkspaceStatus:
         """Returns the status of a workspace. Raises `MountError` if the workspace does not exist."""
         return run_blocking(self._call(timeout).workspaces.status(workspace, user))
 
     def save_workspace(
-        self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
+        self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: Duration = 600
     ) -> Checkpoint:
         """Saves a workspace, and returns a checkpoint that contains everything written before the call.
 
@@ -205,7 +210,7 @@ class Client:
         return run_blocking(self._call(timeout).history.save(workspace, note, user))
 
     def rewind(
-        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: Duration = 600
     ) -> Rewound:
         """Restores a workspace's files to a checkpoint, and waits until its Pod, if any, sees them.
 
@@ -226,7 +231,7 @@ class Client:
         force: bool = False,
         overwrite_ignored: bool = False,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Rewound:
         """Replaces a workspace's files with the files of one of its forks, without merging.
 
@@ -244,7 +249,7 @@ class Client:
         return run_blocking(self._call(timeout).history.promote(workspace, fork, overrides, user))
 
     def pin(
-        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: Duration = 120
     ) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.
 
@@ -254,13 +259,18 @@ class Client:
         run_blocking(self._call(timeout).history.pin(workspace, checkpoint, user))
 
     def unpin(
-        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: Duration = 120
     ) -> None:
         """Removes a checkpoint's pin, if any. The checkpoint is still kept while a fork depends on it."""
         run_blocking(self._call(timeout).history.unpin(workspace, checkpoint, user))
 
     def drop_history(
-        self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
+        self,
+        workspace: str,
+        *,
+        before: Checkpoint | int | None = None,
+        user: str | None = None,
+        timeout: Duration = 1800,
     ) -> Remains:
         """Permanently deletes older checkpoints, and the data that only they use.
 
@@ -278,9 +288,9 @@ class Client:
         checkpoint: Checkpoint | int | None = None,
         recovered: str | None = None,
         name: str | None = None,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Snapshot:
         """Copies a state of a workspace into a snapshot. The workspace need not be mounted.
 
@@ -292,7 +302,7 @@ class Client:
         """
         return run_blocking(self._call(timeout).snapshots.take(workspace, checkpoint, recovered, name, ttl, user))
 
-    def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
+    def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: Duration = 120) -> None:
         """Releases a workspace from a lost node. The next Pod resumes without that node's unsaved changes.
 
         Pass `WorkspaceStatus.writer` as `writer`. If a sandbox has mounted the workspace, the call also releases that
@@ -300,21 +310,23 @@ class Client:
         """
         run_blocking(self._call(timeout).take_over(workspace, writer, user))
 
-    def accept_damage(self, workspace: str, damage: str, *, user: str | None = None, timeout: float = 120) -> None:
+    def accept_damage(self, workspace: str, damage: str, *, user: str | None = None, timeout: Duration = 120) -> None:
         """Lets the next Pod resume a workspace without its damaged files.
 
         `damage` is the value that the message in `WorkspaceStatus.damage` names, such as "damaged-3".
         """
         run_blocking(self._call(timeout).workspaces.accept_damage(workspace, damage, user))
 
-    def accept_loss(self, workspace: str, *losses: str, user: str | None = None, timeout: float = 120) -> None:
+    def accept_loss(self, workspace: str, *losses: str, user: str | None = None, timeout: Duration = 120) -> None:
         """Acknowledges lost changes, which clears the warning about them and deletes nothing.
 
         Pass the writer ID or the "record-NUMBER" that the warning names.
         """
         run_blocking(self._call(timeout).workspaces.accept_loss(workspace, losses, user))
 
-    def discard_recovered(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> bool:
+    def discard_recovered(
+        self, workspace: str, *writers: str, user: str | None = None, timeout: Duration = 120
+    ) -> bool:
         """Deletes changes that were recovered from lost nodes.
 
         Pass IDs from `WorkspaceStatus.recovered`. Changes that these writers store later are deleted too.
@@ -328,7 +340,7 @@ class Client:
         retain: bool = False,
         force: bool = False,
         user: str | None = None,
-        timeout: float = 120,
+        timeout: Duration = 120,
     ) -> bool:
         """Deletes a workspace, if it exists, and permanently purges its files unless `retain` is true.
 
@@ -349,7 +361,7 @@ class Client:
         *,
         user: str,
         namespace: str | None = None,
-        timeout: float = 120,
+        timeout: Duration = 120,
     ) -> None:
         """Creates a Secret for a service's user, or replaces all its keys.
 
@@ -360,14 +372,14 @@ class Client:
         """
         run_blocking(self._call(timeout).secrets.set(name, data, user, namespace))
 
-    def delete_secret(self, name: str, *, user: str, namespace: str | None = None, timeout: float = 120) -> bool:
+    def delete_secret(self, name: str, *, user: str, namespace: str | None = None, timeout: Duration = 120) -> bool:
         """Deletes a Secret of a service's user, if it exists.
 
         `name` is as for `set_secret`. Its files disappear from running Pods, but a process keeps what it has read.
         """
         return run_blocking(self._call(timeout).secrets.delete(name, user, namespace))
 
-    def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> bool:
+    def delete_user(self, user: str, *, namespace: str | None = None, timeout: Duration = 600) -> bool:
         """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 
         The call waits until the files are purged. It does not delete home folders, objects under other policies,
@@ -376,16 +388,16 @@ class Client:
         return run_blocking(self._call(timeout).users.delete(user, namespace))
 
     def retained(
-        self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
+        self, *, namespace: str | None = None, user: str | None = None, timeout: Duration = 120
     ) -> list[RetainedData]:
         """Lists the retained data of deleted workspaces and snapshots. Pass `user` to list only that user's data."""
         return run_blocking(self._call(timeout).retained.find(namespace, user))
 
-    def purge(self, data: RetainedData, *, timeout: float = 120) -> bool:
+    def purge(self, data: RetainedData, *, timeout: Duration = 120) -> bool:
         """Permanently deletes an item that `retained` returned, and waits until the files are gone."""
         return run_blocking(self._call(timeout).retained.purge(data))
 
-    def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+    def checkpoints(self, workspace: str, *, user: str | None = None, timeout: Duration = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
         return run_blocking(self._call(timeout).export(None, workspace, user).checkpoints())
 
@@ -397,7 +409,7 @@ class Client:
         workspace: str | None = None,
         checkpoint: Checkpoint | int | None = None,
         user: str | None = None,
-        timeout: float = 120,
+        timeout: Duration = 120,
     ) -> Listing:
         """Lists a directory of a snapshot or a workspace, without a Pod.
 
@@ -418,7 +430,7 @@ class Client:
         checkpoint: Checkpoint | int | None = None,
         max_bytes: int = MAX_READ_BYTES,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> bytes:
         """Returns the content of a regular file in a snapshot or a workspace, without a Pod.
 
@@ -438,7 +450,7 @@ class Client:
         since: Checkpoint | int | None = None,
         ignored: bool = False,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Diff:
         """Lists the changed files in a snapshot, or in a checkpoint of a workspace.
 
@@ -463,7 +475,7 @@ class Client:
         since: Checkpoint | int | None = None,
         ignored: bool = False,
         user: str | None = None,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> PatchSummary:
         """Writes the changes in a snapshot or a workspace as a patch for `git apply`.
 
@@ -483,7 +495,7 @@ class Client:
         checkpoint: Checkpoint | int | None = None,
         ignored: bool = False,
         user: str | None = None,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> ArchiveSummary:
         """Writes all files of a snapshot or a workspace as a tar, or those of the directory `path`.
 
@@ -504,7 +516,7 @@ class Client:
         path: str | None = None,
         git: bool = False,
         user: str | None = None,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> str | None:
         """Writes the added and modified files of a snapshot or a workspace as a tar, and returns any warning.
 
@@ -551,7 +563,7 @@ class Mounted:
     _scope: Scope = field(repr=False)
     _client: Client = field(repr=False, compare=False)
 
-    def unmount(self, *, timeout: float = 120) -> None:
+    def unmount(self, *, timeout: Duration = 120) -> None:
         """Unmounts the targets, and waits up to `timeout` seconds for the unmounts and final saves.
 
         Raises `HeldError` if a process in the Pod still uses a mount.

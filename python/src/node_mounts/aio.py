@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from dataclasses import dataclass, field
-from datetime import timedelta
 from functools import partial
 from typing import Any, Self
 
@@ -12,6 +11,7 @@ from ._async_transport import AsyncTransport
 from ._errors import NodeMountsError
 from ._export import MAX_READ_BYTES
 from ._history import promotion_overrides
+from ._input import Duration
 from ._mounts import Mount
 from ._operations import Operations, Result, note_failed_unmount
 from ._scope import Scope, default_namespace
@@ -41,7 +41,7 @@ __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
 class AsyncClient:
     """Mounts directories into running Pods, and manages workspaces and snapshots, with asyncio.
 
-    `node_mounts.Client` documents the arguments and exceptions. Timeouts are in seconds. Canceling a call does not undo
+    `node_mounts.Client` documents the arguments and exceptions. Canceling a call does not undo
     the changes that the call already made.
     """
 
@@ -57,30 +57,32 @@ class AsyncClient:
         namespace = namespace or ("default" if api_client else default_namespace())
         self._call = partial(Operations, self._transport, policy, namespace, progress)
 
-    def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounting":
+    def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: Duration = 120) -> "Mounting":
         """Mounts directories into a Pod or a sandbox, and waits until all of them are mounted.
 
         See `Client.mount` for details.
         """
         return Mounting(self._mounted(lambda: self._call(timeout).mount(into, mounts, user)))
 
-    async def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
+    async def unmount(
+        self, of: Destination, *targets: str, user: str | None = None, timeout: Duration = 120
+    ) -> list[str]:
         """Unmounts `targets`, waits for the unmounts, and returns the targets that were found.
 
         See `Client.unmount` for details.
         """
         return await self._call(timeout).unmount(of, targets, user)
 
-    async def status(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> Status:
+    async def status(self, of: Destination, *, user: str | None = None, timeout: Duration = 120) -> Status:
         """Returns the current state of a Pod or a sandbox and its mounts, without waiting for them to be ready."""
         return await self._call(timeout).status(of, user)
 
-    async def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
+    async def copies(self, of: Destination, *, user: str | None = None, timeout: Duration = 120) -> list[Copy]:
         """Lists the user's writable copies in a Pod: unmounted copies, and copies that a client mounted."""
         return await self._call(timeout).copies(of, user)
 
     async def discard(
-        self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
+        self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: Duration = 120
     ) -> list[Copy]:
         """Unmounts writable copies, deletes their changes, and returns the discarded copies.
 
@@ -88,7 +90,7 @@ class AsyncClient:
         """
         return await self._call(timeout).discard(of, copies, user)
 
-    async def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
+    async def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: Duration = 120) -> None:
         """Deletes the changes in the writable copy at `target`, and waits for a fresh copy of the same base.
 
         See `Client.reset` for details.
@@ -101,9 +103,9 @@ class AsyncClient:
         target: str,
         *,
         name: str | None = None,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Snapshot:
         """Saves the workspace that is mounted at `target`, and copies the checkpoint into a snapshot.
 
@@ -119,7 +121,7 @@ class AsyncClient:
         name: str = "",
         target: str | None = None,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
         **options: Any,
     ) -> "Mounting":
         """Creates a fork of a workspace, and mounts the fork into a Pod or a sandbox.
@@ -130,7 +132,7 @@ class AsyncClient:
         return Mounting(self._mounted(lambda: call(timeout).fork(workspace, into, name, target, user, options)))
 
     async def delete_snapshot(
-        self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: float = 120
+        self, snapshot: Snapshot | str, *, retain: bool = False, user: str | None = None, timeout: Duration = 120
     ) -> bool:
         """Deletes a snapshot, if it exists, and permanently purges its content unless `retain` is true.
 
@@ -139,7 +141,12 @@ class AsyncClient:
         return await self._call(timeout).snapshots.delete(snapshot, user, retain=retain)
 
     async def workspaces(
-        self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
+        self,
+        *,
+        user: str | None = None,
+        author: str | None = None,
+        namespace: str | None = None,
+        timeout: Duration = 120,
     ) -> list[WorkspaceStatus]:
         """Lists the workspaces in a namespace.
 
@@ -147,12 +154,12 @@ class AsyncClient:
         """
         return await self._call(timeout).workspaces.find(namespace, user, author)
 
-    async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
+    async def workspace(self, workspace: str, *, user: str | None = None, timeout: Duration = 120) -> WorkspaceStatus:
         """Returns the status of a workspace. Raises `MountError` if the workspace does not exist."""
         return await self._call(timeout).workspaces.status(workspace, user)
 
     async def save_workspace(
-        self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
+        self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: Duration = 600
     ) -> Checkpoint:
         """Saves a workspace, and returns a checkpoint that contains everything written before the call.
 
@@ -161,7 +168,7 @@ class AsyncClient:
         return await self._call(timeout).history.save(workspace, note, user)
 
     async def rewind(
-        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: Duration = 600
     ) -> Rewound:
         """Restores a workspace's files to a checkpoint, and waits until its Pod, if any, sees them.
 
@@ -177,7 +184,7 @@ class AsyncClient:
         force: bool = False,
         overwrite_ignored: bool = False,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Rewound:
         """Replaces a workspace's files with the files of one of its forks, without merging.
 
@@ -187,7 +194,7 @@ class AsyncClient:
         return await self._call(timeout).history.promote(workspace, fork, overrides, user)
 
     async def pin(
-        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: Duration = 120
     ) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.
 
@@ -196,13 +203,18 @@ class AsyncClient:
         await self._call(timeout).history.pin(workspace, checkpoint, user)
 
     async def unpin(
-        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 120
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: Duration = 120
     ) -> None:
         """Removes a checkpoint's pin, if any. The checkpoint is still kept while a fork depends on it."""
         await self._call(timeout).history.unpin(workspace, checkpoint, user)
 
     async def drop_history(
-        self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
+        self,
+        workspace: str,
+        *,
+        before: Checkpoint | int | None = None,
+        user: str | None = None,
+        timeout: Duration = 1800,
     ) -> Remains:
         """Permanently deletes older checkpoints, and the data that only they use.
 
@@ -217,9 +229,9 @@ class AsyncClient:
         checkpoint: Checkpoint | int | None = None,
         recovered: str | None = None,
         name: str | None = None,
-        ttl: timedelta | None = None,
+        ttl: Duration | None = None,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Snapshot:
         """Copies a state of a workspace into a snapshot. The workspace need not be mounted.
 
@@ -227,7 +239,7 @@ class AsyncClient:
         """
         return await self._call(timeout).snapshots.take(workspace, checkpoint, recovered, name, ttl, user)
 
-    async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
+    async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: Duration = 120) -> None:
         """Releases a workspace from a lost node. The next Pod resumes without that node's unsaved changes.
 
         See `Client.take_over` for details.
@@ -235,7 +247,7 @@ class AsyncClient:
         await self._call(timeout).take_over(workspace, writer, user)
 
     async def accept_damage(
-        self, workspace: str, damage: str, *, user: str | None = None, timeout: float = 120
+        self, workspace: str, damage: str, *, user: str | None = None, timeout: Duration = 120
     ) -> None:
         """Lets the next Pod resume a workspace without its damaged files.
 
@@ -243,7 +255,7 @@ class AsyncClient:
         """
         await self._call(timeout).workspaces.accept_damage(workspace, damage, user)
 
-    async def accept_loss(self, workspace: str, *losses: str, user: str | None = None, timeout: float = 120) -> None:
+    async def accept_loss(self, workspace: str, *losses: str, user: str | None = None, timeout: Duration = 120) -> None:
         """Acknowledges lost changes, which clears the warning about them and deletes nothing.
 
         See `Client.accept_loss` for details.
@@ -251,7 +263,7 @@ class AsyncClient:
         await self._call(timeout).workspaces.accept_loss(workspace, losses, user)
 
     async def discard_recovered(
-        self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120
+        self, workspace: str, *writers: str, user: str | None = None, timeout: Duration = 120
     ) -> bool:
         """Deletes changes that were recovered from lost nodes.
 
@@ -266,7 +278,7 @@ class AsyncClient:
         retain: bool = False,
         force: bool = False,
         user: str | None = None,
-        timeout: float = 120,
+        timeout: Duration = 120,
     ) -> bool:
         """Deletes a workspace, if it exists, and permanently purges its files unless `retain` is true.
 
@@ -281,7 +293,7 @@ class AsyncClient:
         *,
         user: str,
         namespace: str | None = None,
-        timeout: float = 120,
+        timeout: Duration = 120,
     ) -> None:
         """Creates a Secret for a service's user, or replaces all its keys.
 
@@ -289,14 +301,16 @@ class AsyncClient:
         """
         await self._call(timeout).secrets.set(name, data, user, namespace)
 
-    async def delete_secret(self, name: str, *, user: str, namespace: str | None = None, timeout: float = 120) -> bool:
+    async def delete_secret(
+        self, name: str, *, user: str, namespace: str | None = None, timeout: Duration = 120
+    ) -> bool:
         """Deletes a Secret of a service's user, if it exists.
 
         See `Client.delete_secret` for details.
         """
         return await self._call(timeout).secrets.delete(name, user, namespace)
 
-    async def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> bool:
+    async def delete_user(self, user: str, *, namespace: str | None = None, timeout: Duration = 600) -> bool:
         """Permanently deletes the sandboxes, mounts, workspaces, snapshots and retained data of a service's user.
 
         See `Client.delete_user` for details.
@@ -304,16 +318,18 @@ class AsyncClient:
         return await self._call(timeout).users.delete(user, namespace)
 
     async def retained(
-        self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
+        self, *, namespace: str | None = None, user: str | None = None, timeout: Duration = 120
     ) -> list[RetainedData]:
         """Lists the retained data of deleted workspaces and snapshots. Pass `user` to list only that user's data."""
         return await self._call(timeout).retained.find(namespace, user)
 
-    async def purge(self, data: RetainedData, *, timeout: float = 120) -> bool:
+    async def purge(self, data: RetainedData, *, timeout: Duration = 120) -> bool:
         """Permanently deletes an item that `retained` returned, and waits until the files are gone."""
         return await self._call(timeout).retained.purge(data)
 
-    async def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+    async def checkpoints(
+        self, workspace: str, *, user: str | None = None, timeout: Duration = 120
+    ) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
         return await self._call(timeout).export(None, workspace, user).checkpoints()
 
@@ -325,7 +341,7 @@ class AsyncClient:
         workspace: str | None = None,
         checkpoint: Checkpoint | int | None = None,
         user: str | None = None,
-        timeout: float = 120,
+        timeout: Duration = 120,
     ) -> Listing:
         """Lists a directory of a snapshot or a workspace, without a Pod.
 
@@ -342,7 +358,7 @@ class AsyncClient:
         checkpoint: Checkpoint | int | None = None,
         max_bytes: int = MAX_READ_BYTES,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> bytes:
         """Returns the content of a regular file in a snapshot or a workspace, without a Pod.
 
@@ -359,7 +375,7 @@ class AsyncClient:
         since: Checkpoint | int | None = None,
         ignored: bool = False,
         user: str | None = None,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Diff:
         """Lists the changed files in a snapshot, or in a checkpoint of a workspace.
 
@@ -377,7 +393,7 @@ class AsyncClient:
         since: Checkpoint | int | None = None,
         ignored: bool = False,
         user: str | None = None,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> PatchSummary:
         """Writes the changes in a snapshot or a workspace as a patch for `git apply`.
 
@@ -396,7 +412,7 @@ class AsyncClient:
         checkpoint: Checkpoint | int | None = None,
         ignored: bool = False,
         user: str | None = None,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> ArchiveSummary:
         """Writes all files of a snapshot or a workspace as a tar, or those of the directory `path`.
 
@@ -416,7 +432,7 @@ class AsyncClient:
         path: str | None = None,
         git: bool = False,
         user: str | None = None,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> str | None:
         """Writes the added and modified files of a snapshot or a workspace as a tar, and returns any warning.
 
@@ -454,7 +470,7 @@ class AsyncMounted:
     _scope: Scope = field(repr=False)
     _client: AsyncClient = field(repr=False, compare=False)
 
-    async def unmount(self, *, timeout: float = 120) -> None:
+    async def unmount(self, *, timeout: Duration = 120) -> None:
         """Unmounts the targets, and waits up to `timeout` seconds for the unmounts and final saves.
 
         See `Mounted.unmount` for details.

@@ -28,7 +28,7 @@ func RunForTest(t *testing.T, c Config, args ...string) string {
 // printed.
 func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 	t.Helper()
-	j := &job{store: s, space: s.config.Disk.NewAllocation(""), content: content{remote: remote{overHTTPS, "https://127.0.0.1/r", "127.0.0.1", 443}}}
+	j := &job{store: s, space: s.config.Disk.NewAllocation(""), content: content{remote: remote{overHTTPS, "https://127.0.0.1/r", "127.0.0.1", 443, "", "/r"}}}
 	var err error
 	if j.path, err = s.cache.TempDir(); err != nil {
 		t.Fatal(err)

@@ -93,7 +93,7 @@ func (s *lfsServer) newTransport() *http.Transport {
 
 // dial connects only to addresses that the policy allows.
 func (s *lfsServer) dial(ctx context.Context, network, hostPort string) (conn net.Conn, err error) {
-	target, err := parseRemote("https://" + hostPort + "/-")
+	target, err := parseRemote("https://" + hostPort + "/lfs")
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (s *lfsServer) dial(ctx context.Context, network, hostPort string) (conn ne
 // selectProxy leaves the addresses of a host name to the proxy, as for git.
 func (s *lfsServer) selectProxy(r *http.Request) (*url.URL, error) {
 	c := &s.job.store.config
-	target, err := parseRemote("https://" + r.URL.Host + "/-")
+	target, err := parseRemote("https://" + r.URL.Host + "/lfs")
 	if _, isLiteral := target.literal(); isLiteral {
 		_, err = c.Network.resolve(r.Context(), target)
 	}
@@ -177,7 +177,7 @@ func asksForCredential(status int) bool {
 
 func (s *lfsServer) maySendCredential(r *http.Request) bool {
 	own := s.job.remote
-	target, err := parseRemote("https://" + r.URL.Host + "/-")
+	target, err := parseRemote("https://" + r.URL.Host + "/lfs")
 	isOwnHost := err == nil && own.transport == overHTTPS && target.host == own.host && target.port == own.port
 	return isOwnHost && s.job.credential != nil && r.Header.Get("Authorization") == ""
 }

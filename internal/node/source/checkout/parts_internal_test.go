@@ -19,15 +19,15 @@ import (
 
 func TestAURLIsParsedAsGitParsesIt(t *testing.T) {
 	for text, want := range map[string]remote{
-		"https://Git.Example.org/a/b.git":     {overHTTPS, "https://git.example.org/a/b.git", "git.example.org", 443},
-		"https://git.example.org.:443/a":      {overHTTPS, "https://git.example.org/a", "git.example.org", 443},
-		"https://git.example.org:8443/a/":     {overHTTPS, "https://git.example.org:8443/a/", "git.example.org", 8443},
-		"https://[2001:DB8::1]:1/a":           {overHTTPS, "https://[2001:db8::1]:1/a", "2001:db8::1", 1},
-		"ssh://git@git.example.org/a/b":       {overSSH, "ssh://git@git.example.org/a/b", "git.example.org", 22},
-		"ssh://git@git.example.org:2222/~a/b": {overSSH, "ssh://git@git.example.org:2222/~a/b", "git.example.org", 2222},
-		"git@git.example.org:a/b.git":         {overSSH, "git@git.example.org:a/b.git", "git.example.org", 22},
-		"gitea@Git.example.org:a":             {overSSH, "gitea@git.example.org:a", "git.example.org", 22},
-		"git@[2001:db8::1]:a":                 {overSSH, "git@[2001:db8::1]:a", "2001:db8::1", 22},
+		"https://Git.Example.org/a/b.git":     {overHTTPS, "https://git.example.org/a/b.git", "git.example.org", 443, "", "/a/b.git"},
+		"https://git.example.org.:443/a":      {overHTTPS, "https://git.example.org/a", "git.example.org", 443, "", "/a"},
+		"https://git.example.org:8443/a/":     {overHTTPS, "https://git.example.org:8443/a/", "git.example.org", 8443, "", "/a/"},
+		"https://[2001:DB8::1]:1/a":           {overHTTPS, "https://[2001:db8::1]:1/a", "2001:db8::1", 1, "", "/a"},
+		"ssh://git@git.example.org/a/b":       {overSSH, "ssh://git@git.example.org/a/b", "git.example.org", 22, "git", "/a/b"},
+		"ssh://git@git.example.org:2222/~a/b": {overSSH, "ssh://git@git.example.org:2222/~a/b", "git.example.org", 2222, "git", "/~a/b"},
+		"git@git.example.org:a/b.git":         {overSSH, "git@git.example.org:a/b.git", "git.example.org", 22, "git", "a/b.git"},
+		"gitea@Git.example.org:a":             {overSSH, "gitea@git.example.org:a", "git.example.org", 22, "gitea", "a"},
+		"git@[2001:db8::1]:a":                 {overSSH, "git@[2001:db8::1]:a", "2001:db8::1", 22, "git", "a"},
 	} {
 		if got, err := parseRemote(text); err != nil || got != want {
 			t.Errorf("%s: %+v %v, expected %+v", text, got, err, want)

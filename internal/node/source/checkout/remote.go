@@ -1,10 +1,13 @@
 package checkout
 
 import (
+	"cmp"
 	"net/netip"
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 type transport uint8
@@ -33,90 +36,43 @@ type remote struct {
 
 var fullSHA = regexp.MustCompile(`\A[0-9a-f]{40}\z`)
 
-// sshLogin matches an SSH address up to its host.
-var sshLogin = regexp.MustCompile(`\A(ssh://)?\w[\w.-]*@`)
-
-// parseRemote parses a URL that package grant has validated. It repeats the checks that address
-// pinning depends on: if git parsed a different host from the URL, it would connect to an unchecked
-// address.
+// parseRemote parses a repository's URL, and normalizes it so that git can only connect to the host that is checked.
 func parseRemote(text string) (remote, error) {
-	var r remote
-	prefix := sshLogin.FindString(text)
-	switch {
-	case strings.ContainsAny(text, "?#\\ \t\r\n\x00"):
-		return remote{}, newError(Invalid, "the address contains a character that is not allowed in a repository URL")
-	case strings.HasPrefix(text, "https://"):
-		prefix, r.transport = "https://", overHTTPS
-	case strings.HasPrefix(prefix, "ssh://"):
-		r.transport = overSSH
-	case prefix != "" && !strings.Contains(text, "://"):
-		return parseSCPRemote(prefix, text[len(prefix):])
-	default:
-		return remote{}, newError(Invalid, "the address is not https://, ssh://user@ or user@host:path")
+	parsed, err := grant.ParseRepository(text)
+	if err != nil {
+		return remote{}, newError(Invalid, err.Error())
 	}
-	r.port = r.transport.defaultPort()
-	authority, path, found := strings.Cut(strings.TrimPrefix(text, prefix), "/")
-	if !found || path == "" || strings.Contains(authority, "@") {
-		return remote{}, newError(Invalid, "the address has no repository path, or contains a credential")
-	}
-	host := authority
-	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
-		port, err := strconv.ParseUint(authority[i+1:], 10, 16)
-		if err != nil || port == 0 {
-			return remote{}, newError(Invalid, "the address has an invalid port")
-		}
-		host, r.port = authority[:i], uint16(port)
-	}
-	if err := r.setHost(host); err != nil {
+	r := remote{transport: overHTTPS, login: parsed.User, path: parsed.Path}
+	if err := r.setHost(parsed.Host); err != nil {
 		return remote{}, err
 	}
-	r.url = prefix + r.bracketed()
+	server := r.bracketed()
+	if parsed.User != "" {
+		r.transport, server = overSSH, parsed.User+"@"+server
+	}
+	r.port = cmp.Or(parsed.Port, r.transport.defaultPort())
 	if r.port != r.transport.defaultPort() {
-		r.url += ":" + strconv.Itoa(int(r.port))
+		server += ":" + strconv.Itoa(int(r.port))
 	}
-	r.url += "/" + path
-	r.login, r.path = strings.TrimSuffix(strings.TrimPrefix(prefix, "ssh://"), "@"), "/"+path
+	r.url = parsed.Scheme + "://" + server + r.path
+	if parsed.Scheme == "" {
+		r.url = server + ":" + r.path
+	}
 	return r, nil
 }
 
-// parseSCPRemote parses the form user@host:path, whose login ends with the "@".
-func parseSCPRemote(login, rest string) (remote, error) {
-	afterBracket := strings.IndexByte(rest, ']') + 1 // the colons of an IPv6 address do not end the host
-	hostEnd, path, _ := strings.Cut(rest[afterBracket:], ":")
-	if path == "" {
-		return remote{}, newError(Invalid, "the address is not of the form user@host:path")
-	}
-	r := remote{transport: overSSH, port: overSSH.defaultPort(), login: strings.TrimSuffix(login, "@"), path: path}
-	if err := r.setHost(rest[:afterBracket] + hostEnd); err != nil {
-		return remote{}, err
-	}
-	r.url = login + r.bracketed() + ":" + path
-	return r, nil
-}
-
-// setHost validates and sets the host name or IP address. curl and getaddrinfo(3) parse "127.1",
-// "0x7f.1" and "2130706433" as IP addresses, which would bypass the pinned addresses. A host whose
-// last label starts with a digit must therefore be an IP address in standard notation.
+// setHost sets the host name or IP address. curl and getaddrinfo(3) parse "127.1", "0x7f.1" and "2130706433" as IP
+// addresses, which would bypass the pinned addresses. A host whose last label starts with a digit must therefore be an
+// IP address in standard notation.
 func (r *remote) setHost(host string) error {
-	bare, bracketed := strings.CutPrefix(host, "[")
-	if bracketed {
-		bare = strings.TrimSuffix(bare, "]")
-	}
-	bare = strings.ToLower(strings.TrimSuffix(bare, "."))
-	if a, err := netip.ParseAddr(bare); err == nil {
-		if a.Is6() != bracketed || a.Zone() != "" {
-			return newError(Invalid, "the address has a malformed IP address as its host")
-		}
+	r.host = strings.ToLower(strings.TrimSuffix(strings.Trim(host, "[]"), "."))
+	if a, isLiteral := r.literal(); isLiteral {
 		r.host = a.String()
 		return nil
 	}
-	lastLabel := bare[strings.LastIndexByte(bare, '.')+1:]
-	mayBeAddress := bracketed || lastLabel == "" || isDigit(lastLabel[0])
-	looksLikeOption := strings.HasPrefix(bare, "-")
-	if mayBeAddress || looksLikeOption || strings.ContainsAny(bare, ":,/@%[]*!'\"") {
+	if lastLabel := r.host[strings.LastIndexByte(r.host, '.')+1:]; isDigit(lastLabel[0]) {
 		return newError(Invalid, "the address has a host that is neither a DNS name nor an IP address in standard notation")
 	}
-	r.host = bare
 	return nil
 }
 

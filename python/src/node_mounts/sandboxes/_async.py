@@ -8,6 +8,7 @@ from k8s_agent_sandbox.models import (
     SandboxConnectionConfig,
 )
 
+from .._input import Duration, to_seconds
 from .._mounts import Mount
 from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
@@ -25,7 +26,7 @@ from ._upstream import patch_against
 class AsyncSandbox(SdkSandbox):
     """A sandbox with mounts, for asyncio. It comes from `AsyncSandboxClient.create_sandbox`.
 
-    `Sandbox` documents the arguments and exceptions. Timeouts are in seconds.
+    `Sandbox` documents the arguments and exceptions.
     """
 
     def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
@@ -71,12 +72,12 @@ class AsyncSandbox(SdkSandbox):
         """Reads and writes the files of the workdir, with the permissions of a command."""
         return cast(Files | None, self._files)
 
-    async def connect(self, port: int, *, timeout: float = 60) -> AsyncConnection:
+    async def connect(self, port: int, *, timeout: Duration = 60) -> AsyncConnection:
         """Opens a TCP connection to a server in the sandbox, and wakes the sandbox if it sleeps.
 
         See `Sandbox.connect` for details.
         """
-        return AsyncConnection(await connect(self.commands, port, timeout))
+        return AsyncConnection(await connect(self.commands, port, to_seconds(timeout)))
 
     @property
     def workspaces(self) -> Mapping[str, str]:
@@ -88,33 +89,33 @@ class AsyncSandbox(SdkSandbox):
         """The workspaces that were resumed without their last changes, by target."""
         return self._session.changes_lost
 
-    async def mount(self, *mounts: Mount, timeout: float = 120) -> None:
+    async def mount(self, *mounts: Mount, timeout: Duration = 120) -> None:
         """Adds mounts to the sandbox, and waits until they are mounted.
 
         See `Sandbox.mount` for details.
         """
-        await self._session.mount(mounts, timeout)
+        await self._session.mount(mounts, to_seconds(timeout))
         await check_root(self._runtime)
 
-    async def unmount(self, *targets: str, timeout: float = 120) -> None:
+    async def unmount(self, *targets: str, timeout: Duration = 120) -> None:
         """Unmounts `targets`, and waits for the unmounts and final saves.
 
         See `Sandbox.unmount` for details.
         """
-        await self._session.unmount(targets, timeout)
+        await self._session.unmount(targets, to_seconds(timeout))
 
     async def checkpoint(
-        self, note: str | None = None, *, target: str | None = None, timeout: float = 600
+        self, note: str | None = None, *, target: str | None = None, timeout: Duration = 600
     ) -> Checkpoint:
         """Saves a workspace, and returns a checkpoint that contains everything written before the call.
 
         See `Sandbox.checkpoint` for details.
         """
-        return await self._session.checkpoint(note, target, timeout)
+        return await self._session.checkpoint(note, target, to_seconds(timeout))
 
-    async def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+    async def checkpoints(self, *, target: str | None = None, timeout: Duration = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
-        return await self._session.checkpoints(target, timeout)
+        return await self._session.checkpoints(target, to_seconds(timeout))
 
     async def rewind(
         self,
@@ -122,31 +123,31 @@ class AsyncSandbox(SdkSandbox):
         *,
         target: str | None = None,
         stop_processes: bool = False,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Rewound:
         """Restores a workspace's files to a checkpoint.
 
         See `Sandbox.rewind` for details.
         """
-        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        rewind = self._claims.rewind(self._runtime, stop_processes, to_seconds(timeout))
         return await rewind.to_checkpoint(checkpoint, target)
 
     @overload
-    async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "AsyncSandbox": ...
+    async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: Duration = 600) -> "AsyncSandbox": ...
 
     @overload
     async def fork(
-        self, checkpoint: Checkpoint | int | None = None, *, count: int, timeout: float = 600
+        self, checkpoint: Checkpoint | int | None = None, *, count: int, timeout: Duration = 600
     ) -> list["AsyncSandbox"]: ...
 
     async def fork(
-        self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: float = 600
+        self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: Duration = 600
     ) -> Any:
         """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace.
 
         See `Sandbox.fork` for details.
         """
-        return await self._claims.fork(self, checkpoint, count, timeout)
+        return await self._claims.fork(self, checkpoint, count, to_seconds(timeout))
 
     async def promote(
         self,
@@ -156,25 +157,25 @@ class AsyncSandbox(SdkSandbox):
         force: bool = False,
         overwrite_ignored: bool = False,
         stop_processes: bool = False,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Rewound:
         """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
 
         See `Sandbox.promote` for details.
         """
-        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        rewind = self._claims.rewind(self._runtime, stop_processes, to_seconds(timeout))
         return await rewind.to_fork(winner, target, force, overwrite_ignored)
 
-    async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+    async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.
 
         See `Sandbox.pin` for details.
         """
-        await self._session.pin(checkpoint, target, timeout)
+        await self._session.pin(checkpoint, target, to_seconds(timeout))
 
-    async def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+    async def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Removes a checkpoint's pin, if any."""
-        await self._session.unpin(checkpoint, target, timeout)
+        await self._session.unpin(checkpoint, target, to_seconds(timeout))
 
     async def diff(
         self,
@@ -182,13 +183,13 @@ class AsyncSandbox(SdkSandbox):
         *,
         target: str | None = None,
         ignored: bool = False,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Diff:
         """Saves a workspace, and lists its changed files.
 
         See `Sandbox.diff` for details.
         """
-        return await self._session.diff(since, target, ignored, timeout)
+        return await self._session.diff(since, target, ignored, to_seconds(timeout))
 
     async def patch(
         self,
@@ -197,67 +198,67 @@ class AsyncSandbox(SdkSandbox):
         *,
         target: str | None = None,
         ignored: bool = False,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> PatchSummary:
         """Saves a workspace, and writes its changes as a patch for `git apply`.
 
         See `Sandbox.patch` for details.
         """
-        return await self._session.patch(to, since, target, ignored, timeout)
+        return await self._session.patch(to, since, target, ignored, to_seconds(timeout))
 
     async def archive(
-        self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: float = 1800
+        self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: Duration = 1800
     ) -> ArchiveSummary:
         """Saves a workspace, and writes all its files as a tar, or those of the directory `path`.
 
         See `Sandbox.archive` for details.
         """
-        return await self._session.archive(to, path, target, ignored, timeout)
+        return await self._session.archive(to, path, target, ignored, to_seconds(timeout))
 
     async def patch_against(
-        self, to: Output, upstream: str, *, target: str | None = None, timeout: float = 1800
+        self, to: Output, upstream: str, *, target: str | None = None, timeout: Duration = 1800
     ) -> PatchSummary:
         """Writes a patch for `git apply` that omits the changes which a pull, a merge or a rebase has brought in.
 
         See `Sandbox.patch_against` for details.
         """
-        return await patch_against(self._claims, self._session, to, upstream, target, timeout)
+        return await patch_against(self._claims, self._session, to, upstream, target, to_seconds(timeout))
 
-    async def extend(self, seconds: int, *, timeout: float = 120) -> None:
+    async def extend(self, seconds: Duration, *, timeout: Duration = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.
 
         See `Sandbox.extend` for details.
         """
-        await self._session.extend(seconds, timeout)
+        await self._session.extend(seconds, to_seconds(timeout))
 
-    async def instance_id(self, *, timeout: float = 120) -> str | None:
+    async def instance_id(self, *, timeout: Duration = 120) -> str | None:
         """Returns an ID of the running container, or `None` if no container runs. It never wakes the sandbox.
 
         See `Sandbox.instance_id` for details.
         """
-        return await self._session.instance_id(timeout)
+        return await self._session.instance_id(to_seconds(timeout))
 
-    async def suspend(self, *, timeout: float = END_TIMEOUT) -> None:
+    async def suspend(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Puts the sandbox to sleep, which ends its processes, and waits for the final saves.
 
         See `Sandbox.suspend` for details.
         """
-        await self._session.suspend(timeout)
+        await self._session.suspend(to_seconds(timeout))
 
-    async def resume(self, *, timeout: float = 180) -> None:
+    async def resume(self, *, timeout: Duration = 180) -> None:
         """Wakes a sleeping sandbox in a new Pod from its pool. A sandbox that is awake keeps its Pod."""
-        await self._runtime.resume(timeout)
+        await self._runtime.resume(to_seconds(timeout))
 
-    async def is_suspended(self, *, timeout: float = 120) -> bool:
+    async def is_suspended(self, *, timeout: Duration = 120) -> bool:
         """Reports whether the sandbox sleeps, or has ended."""
-        return await self._session.running_claim(timeout) is None
+        return await self._session.running_claim(to_seconds(timeout)) is None
 
-    async def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
+    async def terminate(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Ends the sandbox, waits for the final saves, and purges the temporary workspaces that it mounts.
 
         See `Sandbox.terminate` for details.
         """
-        await self._claims.terminate(self, timeout)
+        await self._claims.terminate(self, to_seconds(timeout))
 
 
 class AsyncSandboxClient(SdkClient[AsyncSandbox]):
@@ -279,8 +280,8 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         namespace: str | None = None,
         user: str | None = None,
         mounts: Sequence[Mount] = (),
-        shutdown_after_seconds: int = DEFAULT_LIFETIME,
-        idle_timeout: int | None = None,
+        shutdown_after_seconds: Duration = DEFAULT_LIFETIME,
+        idle_timeout: Duration | None = None,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -302,15 +303,15 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         self,
         warmpool: str,
         namespace: str | None = None,
-        sandbox_ready_timeout: int = 180,
+        sandbox_ready_timeout: Duration = 180,
         labels: dict[str, str] | None = None,
         *,
         user: str | None = None,
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
-        idle_timeout: int | None = None,
+        idle_timeout: Duration | None = None,
         replace: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         **options: Any,
     ) -> AsyncSandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
@@ -319,7 +320,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         timeout = sandbox_ready_timeout if timeout is None else timeout
-        creation = self._claims.create(warmpool, namespace, timeout, labels, may_replace=replace, **options)
+        creation = self._claims.create(warmpool, namespace, to_seconds(timeout), labels, may_replace=replace, **options)
         sandbox: AsyncSandbox = await creation
         return sandbox
 
@@ -327,7 +328,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         self,
         claim_name: str,
         namespace: str | None = None,
-        resolve_timeout: int = 30,
+        resolve_timeout: Duration = 30,
         warmpool_name: str | None = None,
         *,
         user: str | None = None,
@@ -336,7 +337,9 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
 
         See `SandboxClient.get_sandbox` for details.
         """
-        sandbox: AsyncSandbox = await self._claims.get(claim_name, namespace, user, resolve_timeout, warmpool_name)
+        sandbox: AsyncSandbox = await self._claims.get(
+            claim_name, namespace, user, to_seconds(resolve_timeout), warmpool_name
+        )
         return sandbox
 
     async def list_all_sandboxes(

@@ -19,6 +19,7 @@ from k8s_agent_sandbox.models import (
 )
 from k8s_agent_sandbox.watcher.async_file_watcher import AsyncFileWatcher
 
+from .._input import Duration, to_seconds, whole_seconds
 from ._directories import MAX_DOWNLOAD_BYTES, LocalPath, download_dir, upload_dir
 from ._failures import is_closed_locally
 from ._file_errors import with_watch_errors
@@ -69,29 +70,29 @@ class Files(AsyncFilesystem):
         check_names_file(path)
         await super().write(path, *args, **options)
 
-    async def list(self, path: str, timeout: int = 60) -> list[FileEntry]:
+    async def list(self, path: str, timeout: Duration = 60) -> list[FileEntry]:
         """Lists a directory."""
         connector: Any = ListingConnector(self.connector, path)
         entries: list[FileEntry] = await AsyncFilesystem(connector, self.tracer, self.trace_service_name).list(
-            path, timeout
+            path, whole_seconds(timeout, "timeout")
         )
         return entries
 
-    async def upload_dir(self, source: LocalPath, path: str = ".", timeout: float = 600) -> None:
+    async def upload_dir(self, source: LocalPath, path: str = ".", timeout: Duration = 600) -> None:
         """Copies the contents of a local directory into the directory `path`, which keeps its other files.
 
         Each file appears whole or not at all. After a failure, some files may have arrived.
         """
-        await upload_dir(self._commands(), source, path, timeout)
+        await upload_dir(self._commands(), source, path, to_seconds(timeout))
 
     async def download_dir(
-        self, path: str, destination: LocalPath, timeout: float = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
+        self, path: str, destination: LocalPath, timeout: Duration = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
     ) -> None:
         """Copies the directory `path` to a local one, which must be new or empty, and stays so after a failure.
 
         Special files, other mounts, and symlinks that could lead outside are omitted with a `WorkspaceWarning`.
         """
-        await download_dir(self._commands(), path, destination, max_bytes, timeout)
+        await download_dir(self._commands(), path, destination, max_bytes, to_seconds(timeout))
 
     def _commands(self) -> "Commands":
         connector: Any = self.connector
@@ -119,17 +120,17 @@ class _Process(AsyncProcessHandle):
         self._monitor = commands._runtime.monitor_container()
         self._input = ProcessInput(started)
 
-    async def write(self, data: str | bytes, timeout: float = 60) -> None:
+    async def write(self, data: str | bytes, timeout: Duration = 60) -> None:
         """Waits until the input is in the process's pipe or terminal. Raises `BrokenPipeError` after the exit."""
-        await self._monitor.send(self._input.write(input_bytes("data", data), timeout))
+        await self._monitor.send(self._input.write(input_bytes("data", data), to_seconds(timeout)))
 
-    async def close_stdin(self, timeout: float = 60) -> None:
+    async def close_stdin(self, timeout: Duration = 60) -> None:
         """Ends the input of a process that has no terminal."""
-        await self._monitor.send(self._input.close(timeout))
+        await self._monitor.send(self._input.close(to_seconds(timeout)))
 
-    async def resize(self, size: PtySize, timeout: float = 60) -> None:
+    async def resize(self, size: PtySize, timeout: Duration = 60) -> None:
         """Changes the size of the process's terminal."""
-        await self._monitor.send(self._input.resize(size, timeout))
+        await self._monitor.send(self._input.resize(size, to_seconds(timeout)))
 
     async def events(self) -> AsyncIterator[ProcessEvent]:
         stop_monitor = self._monitor.on_loss(self.close)
@@ -167,8 +168,8 @@ class Commands(AsyncCommandExecutor):
     async def run(
         self,
         command: str,
-        timeout: int = 60,
-        command_timeout: float | None = None,
+        timeout: Duration = 60,
+        command_timeout: Duration | None = None,
         *,
         env: Environment = None,
         cwd: str | None = None,
@@ -182,7 +183,7 @@ class Commands(AsyncCommandExecutor):
     async def start(
         self,
         command: str,
-        timeout: float = 60,
+        timeout: Duration = 60,
         *,
         env: Environment = None,
         cwd: str | None = None,
@@ -190,5 +191,5 @@ class Commands(AsyncCommandExecutor):
         pty: PtySize | None = None,
     ) -> Any:
         """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
-        started = await self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty)
+        started = await self._runtime.start(command, to_seconds(timeout), env, command_flags(cwd, run_as), pty=pty)
         return _Process(started, self)

@@ -16,7 +16,7 @@ from k8s_agent_sandbox.pod_metadata import validate_labels
 from .._api import CLAIMS, RETRY_TIMEOUT, unless_not_found
 from .._bindings import Binding
 from .._errors import NodeMountsError, invalid_argument, warn_nothing_deleted
-from .._input import deadline_after
+from .._input import Duration, deadline_after, whole_seconds
 from .._mounts import Mount, check_mounts, with_object_names
 from .._object_names import Names, is_claim_of_workspace
 from .._operations import Operations
@@ -26,7 +26,7 @@ from ._lease import has_expired
 from ._opening import Check, Opening
 from ._owners import bindings_of, check_user
 from ._placement import Placement
-from ._request import CREATOR_LABEL, IfExists, Request, check_seconds, claim_spec, idle_timeout_of
+from ._request import CREATOR_LABEL, IfExists, Request, claim_spec, idle_timeout_of
 from ._rewind import Rewind
 from ._root import check_root
 from ._runtime import Runtime
@@ -49,11 +49,10 @@ class Claims:
         *,
         user: str | None,
         mounts: Sequence[Mount],
-        lifetime: int,
-        idle_timeout: int | None,
+        lifetime: Duration,
+        idle_timeout: Duration | None,
         token_key: str | None,
     ) -> None:
-        check_seconds("shutdown_after_seconds", lifetime)
         token_key = token_key or os.environ.get(TOKEN_KEY_VARIABLE)
         self.token_key = load_key(token_key) if token_key else None
         self.namespace = call(0).namespace
@@ -62,7 +61,7 @@ class Claims:
         self._call = call
         self._user = user
         self._mounts = _checked(mounts)
-        self._lifetime = lifetime
+        self._lifetime = whole_seconds(lifetime, "shutdown_after_seconds")
         self._idle_timeout = idle_timeout
         self._id = secrets.token_hex(8)
         self._placement = Placement()
@@ -80,9 +79,9 @@ class Claims:
         user: str | None,
         mounts: Sequence[Mount],
         workdir: str | None,
-        idle_timeout: int | None,
+        idle_timeout: Duration | None,
         may_replace: bool,
-        shutdown_after_seconds: int | None = None,
+        shutdown_after_seconds: Duration | None = None,
         claim_name: str | None = None,
         adopt_existing: bool = False,
         **options: Any,
@@ -93,7 +92,10 @@ class Claims:
             validate_claim_name(claim_name or "")
         by_target = {mount.target: mount for mount in (*self._mounts, *_checked(mounts))}
         names = Names(self._policy, self._user if user is None else user)
-        lifetime = self._lifetime if shutdown_after_seconds is None else shutdown_after_seconds
+        lifetime = self._lifetime
+        if shutdown_after_seconds is not None:
+            lifetime = whole_seconds(shutdown_after_seconds, "shutdown_after_seconds")
+        idle_timeout = self._idle_timeout if idle_timeout is None else idle_timeout
         request = Request(
             namespace=namespace or self.namespace,
             user=names.user,
@@ -104,7 +106,7 @@ class Claims:
             mounts=[with_object_names(mount, names) for mount in by_target.values()],
             workdir=workdir,
             lifetime=lifetime,
-            idle_timeout=self._idle_timeout if idle_timeout is None else idle_timeout,
+            idle_timeout=None if idle_timeout is None else whole_seconds(idle_timeout, "idle_timeout"),
             ready_timeout=timeout,
             may_replace=may_replace,
             creator=self._id,
@@ -184,7 +186,7 @@ class Claims:
             await result_of(sandbox.close_connection())
 
     async def get(
-        self, name: str, namespace: str | None, user: str | None, timeout: int, warmpool: str | None = None
+        self, name: str, namespace: str | None, user: str | None, timeout: float, warmpool: str | None = None
     ) -> Any:
         """Returns a sandbox that exists, with the user, the mounts and the idle timeout that it has."""
         namespace = namespace or self.namespace

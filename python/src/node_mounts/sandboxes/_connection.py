@@ -4,6 +4,7 @@ import asyncio
 from typing import Self
 
 from .._errors import invalid_argument, plain_text
+from .._input import Duration, to_seconds
 from .._sync import run_blocking
 from ._tools import AnyCommands, Tool, ToolError
 
@@ -49,9 +50,9 @@ class AsyncConnection:
         done, self._reading = self._reading, None
         return done.result()
 
-    async def write(self, data: bytes, timeout: float = 60) -> None:
+    async def write(self, data: bytes, timeout: Duration = 60) -> None:
         """Sends all bytes."""
-        await self._stream.tool.write(data, timeout)
+        await self._stream.tool.write(data, to_seconds(timeout))
 
     async def close(self) -> None:
         """Closes the connection, and discards the bytes that are still on their way."""
@@ -80,9 +81,9 @@ class Connection:
         """Waits for the next bytes, and returns `b""` once the server has closed the connection."""
         return run_blocking(self._stream.read())
 
-    def write(self, data: bytes, timeout: float = 60) -> None:
+    def write(self, data: bytes, timeout: Duration = 60) -> None:
         """Sends all bytes. Raises `BrokenPipeError` if the server has closed the connection."""
-        run_blocking(self._stream.tool.write(data, timeout))
+        run_blocking(self._stream.tool.write(data, to_seconds(timeout)))
 
     def close(self) -> None:
         """Closes the connection, and discards the bytes that are still on their way."""

@@ -52,11 +52,6 @@ def default_workdir(entries: Entries) -> str | None:
     return max(reversed(directories), key=rank, default=None)
 
 
-def check_seconds(argument: str, seconds: object) -> None:
-    if type(seconds) is not int or seconds <= 0:
-        raise invalid_argument(argument, f"{argument} must be a positive integer")
-
-
 def check_can_sleep(entries: Entries, workdir: str | None, spec: Json) -> None:
     """Raises an error if the end of a sandbox's Pod and claim would lose the files of a mount or a volume."""
     for target, entry in entries.items():
@@ -165,7 +160,6 @@ class Request:
             raise invalid_argument("workdir", f"{self.workdir!r} is not one of the targets {directories}")
         request = replace(self, workdir=self.workdir or default_workdir(entries))
         if self.idle_timeout is not None:
-            check_seconds("idle_timeout", self.idle_timeout)
             check_can_sleep(entries, request.workdir, self.spec)
             if self.name:
                 message = "with idle_timeout, the workspace determines the claim's name"

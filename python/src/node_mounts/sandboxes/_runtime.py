@@ -19,7 +19,7 @@ from pydantic import SecretStr
 
 from .._api import RETRY_INTERVAL, SANDBOXES
 from .._errors import ApiError, NodeMountsError, api_error, invalid_argument, mount_error, timeout_error
-from .._input import deadline_after
+from .._input import Duration, deadline_after, to_seconds
 from .._reasons import Reason
 from .._types import Claim, Json
 from .._workspaces import warn_of_problems
@@ -118,25 +118,24 @@ class Runtime:
     async def run(
         self,
         command: str,
-        timeout: float,
-        command_timeout: float | None,
+        timeout: Duration,
+        command_timeout: Duration | None,
         env: Environment,
         flags: Sequence[str],
         stdin: bytes | None = None,
     ) -> ExecutionResult:
         """Runs a command at most once. It first waits for a Pod that is being replaced, or a mount during a rewind."""
-        limit = command_timeout or timeout
-        deadline_after(limit)  # refuses what is not a number
+        limit = to_seconds(command_timeout or timeout)
         variables = command_variables(command, env or {})
         try:
-            result = await self.until_started(lambda: self._try(variables, limit, flags, stdin), timeout)
+            result = await self.until_started(lambda: self._try(variables, limit, flags, stdin), to_seconds(timeout))
         except NodeMountsError as error:
             await self.session.name_takeover(error)
             raise
         if not result.timed_out:
             return result
         if not command_timeout:
-            raise command_timeout_error(timeout, result.stdout, result.stderr)
+            raise command_timeout_error(limit, result.stdout, result.stderr)
         separator = "\n" if result.stderr and not result.stderr.endswith("\n") else ""
         result.stderr += f"{separator}Command timed out after {limit:g} seconds"  # as in the SDK
         return result
@@ -176,6 +175,8 @@ class Runtime:
 
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
         """Sends a request to sandboxd's REST API. Its paths and the owner of its files are those of a command."""
+        if options.get("timeout") is not None:
+            options["timeout"] = to_seconds(options["timeout"])
         if not endpoint.startswith(FILES_ENDPOINT):
             await self.prepare()
             return await self._request(method, endpoint, *args, **options)

@@ -10,6 +10,7 @@ from .._bindings import Binding, Entries, without_template
 from .._checkpoints import find_checkpoint
 from .._errors import MountError, NodeMountsError, api_error, invalid_argument, mount_error, warn
 from .._export import Export
+from .._input import Duration, whole_seconds
 from .._keys import Keys
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts, with_names
 from .._object_names import Names, digest, is_claim_of_workspace, qualified
@@ -28,7 +29,6 @@ from ._request import (
     IfExists,
     Request,
     check_can_sleep,
-    check_seconds,
     default_workdir,
     is_copy,
 )
@@ -344,9 +344,9 @@ class Session:
             warn(f"nothing was unmounted at {sorted(unknown)}: the sandbox {self.claim.name} has no such mount")
         self.entries = {target: entry for target, entry in self.entries.items() if target not in targets}
 
-    async def extend(self, seconds: int, timeout: float) -> None:
+    async def extend(self, seconds: Duration, timeout: float) -> None:
         """Makes the claim last for at least so long from now."""
-        check_seconds("seconds", seconds)
+        seconds = whole_seconds(seconds, "seconds")
         await self.notice_sleep(timeout)
         await self.wake()
         if not await self.lease.extend(self._call(timeout).api, seconds):

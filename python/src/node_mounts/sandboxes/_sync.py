@@ -8,6 +8,7 @@ from k8s_agent_sandbox.models import (
 from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.sandbox_client import SandboxClient as SdkClient
 
+from .._input import Duration, to_seconds
 from .._mounts import Mount
 from .._sync import Client, run_blocking
 from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
@@ -30,7 +31,7 @@ class Sandbox(SdkSandbox):
 
     Methods that take a `target` act on the workspace at that target. The default is the workspace of the `Checkpoint`
     that you pass, or else the working directory. These methods raise `WorkspaceRequiredError` if the target is a
-    writable copy but not a workspace. Timeouts are in seconds.
+    writable copy but not a workspace. A duration is a number of seconds or a `timedelta`.
     """
 
     def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
@@ -81,12 +82,12 @@ class Sandbox(SdkSandbox):
         """Reads and writes the files of the workdir, with the permissions of a command."""
         return cast(Files | None, self._files)
 
-    def connect(self, port: int, *, timeout: float = 60) -> Connection:
+    def connect(self, port: int, *, timeout: Duration = 60) -> Connection:
         """Opens a TCP connection to a server in the sandbox, and wakes the sandbox if it sleeps.
 
         The server may listen only on loopback. Raises `ConnectionRefusedError` if no server has the port.
         """
-        return Connection(run_blocking(connect(self.commands, port, timeout)))
+        return Connection(run_blocking(connect(self.commands, port, to_seconds(timeout))))
 
     @property
     def workspaces(self) -> Mapping[str, str]:
@@ -98,33 +99,33 @@ class Sandbox(SdkSandbox):
         """The workspaces that were resumed without their last changes, by target."""
         return self._session.changes_lost
 
-    def mount(self, *mounts: Mount, timeout: float = 120) -> None:
+    def mount(self, *mounts: Mount, timeout: Duration = 120) -> None:
         """Adds mounts to the sandbox, and waits until they are mounted.
 
         Raises `MountError` if a mount fails. Correct the call and repeat it, or unmount the failed target.
         """
-        run_blocking(self._session.mount(mounts, timeout))
+        run_blocking(self._session.mount(mounts, to_seconds(timeout)))
         run_blocking(check_root(self._runtime))
 
-    def unmount(self, *targets: str, timeout: float = 120) -> None:
+    def unmount(self, *targets: str, timeout: Duration = 120) -> None:
         """Unmounts `targets`, and waits for the unmounts and final saves.
 
         Raises `InvalidArgumentError` for the working directory or the root, and `HeldError` if a process still uses a
         mount.
         """
-        run_blocking(self._session.unmount(targets, timeout))
+        run_blocking(self._session.unmount(targets, to_seconds(timeout)))
 
-    def checkpoint(self, note: str | None = None, *, target: str | None = None, timeout: float = 600) -> Checkpoint:
+    def checkpoint(self, note: str | None = None, *, target: str | None = None, timeout: Duration = 600) -> Checkpoint:
         """Saves a workspace, and returns a checkpoint that contains everything written before the call.
 
         `note` describes the checkpoint in one line of at most 200 bytes. If no file changed and there is no new note,
         the call returns the newest existing checkpoint. Raises `MountError` if the save fails.
         """
-        return run_blocking(self._session.checkpoint(note, target, timeout))
+        return run_blocking(self._session.checkpoint(note, target, to_seconds(timeout)))
 
-    def checkpoints(self, *, target: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+    def checkpoints(self, *, target: str | None = None, timeout: Duration = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
-        return run_blocking(self._session.checkpoints(target, timeout))
+        return run_blocking(self._session.checkpoints(target, to_seconds(timeout)))
 
     def rewind(
         self,
@@ -132,7 +133,7 @@ class Sandbox(SdkSandbox):
         *,
         target: str | None = None,
         stop_processes: bool = False,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Rewound:
         """Restores a workspace's files to a checkpoint.
 
@@ -142,19 +143,19 @@ class Sandbox(SdkSandbox):
         use the workspace. With `stop_processes=True`, the call terminates those processes instead, and lists them in
         the result's `stopped`.
         """
-        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        rewind = self._claims.rewind(self._runtime, stop_processes, to_seconds(timeout))
         return run_blocking(rewind.to_checkpoint(checkpoint, target))
 
     @overload
-    def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: float = 600) -> "Sandbox": ...
+    def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: Duration = 600) -> "Sandbox": ...
 
     @overload
     def fork(
-        self, checkpoint: Checkpoint | int | None = None, *, count: int, timeout: float = 600
+        self, checkpoint: Checkpoint | int | None = None, *, count: int, timeout: Duration = 600
     ) -> list["Sandbox"]: ...
 
     def fork(
-        self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: float = 600
+        self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: Duration = 600
     ) -> Any:
         """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace.
 
@@ -165,7 +166,7 @@ class Sandbox(SdkSandbox):
         Raises `WorkspaceRequiredError` if the sandbox mounts a writable copy that is not a workspace. If the call fails
         or is interrupted, it deletes all sandboxes and forks that it created.
         """
-        return run_blocking(self._claims.fork(self, checkpoint, count, timeout))
+        return run_blocking(self._claims.fork(self, checkpoint, count, to_seconds(timeout)))
 
     def promote(
         self,
@@ -175,7 +176,7 @@ class Sandbox(SdkSandbox):
         force: bool = False,
         overwrite_ignored: bool = False,
         stop_processes: bool = False,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Rewound:
         """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
 
@@ -189,19 +190,19 @@ class Sandbox(SdkSandbox):
         Raises `WorkspaceBusyError` if processes use the workspace. With `stop_processes=True`, the call terminates
         those processes instead, once it has checked for changes.
         """
-        rewind = self._claims.rewind(self._runtime, stop_processes, timeout)
+        rewind = self._claims.rewind(self._runtime, stop_processes, to_seconds(timeout))
         return run_blocking(rewind.to_fork(winner, target, force, overwrite_ignored))
 
-    def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+    def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.
 
         Raises `LimitExceededError` if the workspace would exceed 16 pins or its history budget.
         """
-        run_blocking(self._session.pin(checkpoint, target, timeout))
+        run_blocking(self._session.pin(checkpoint, target, to_seconds(timeout)))
 
-    def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: float = 120) -> None:
+    def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Removes a checkpoint's pin, if any."""
-        run_blocking(self._session.unpin(checkpoint, target, timeout))
+        run_blocking(self._session.unpin(checkpoint, target, to_seconds(timeout)))
 
     def diff(
         self,
@@ -209,7 +210,7 @@ class Sandbox(SdkSandbox):
         *,
         target: str | None = None,
         ignored: bool = False,
-        timeout: float = 600,
+        timeout: Duration = 600,
     ) -> Diff:
         """Saves a workspace, and lists its changed files.
 
@@ -217,7 +218,7 @@ class Sandbox(SdkSandbox):
         that was forked. Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores,
         and names them in `ignored_paths`.
         """
-        return run_blocking(self._session.diff(since, target, ignored, timeout))
+        return run_blocking(self._session.diff(since, target, ignored, to_seconds(timeout)))
 
     def patch(
         self,
@@ -226,27 +227,27 @@ class Sandbox(SdkSandbox):
         *,
         target: str | None = None,
         ignored: bool = False,
-        timeout: float = 1800,
+        timeout: Duration = 1800,
     ) -> PatchSummary:
         """Saves a workspace, and writes its changes as a patch for `git apply`.
 
         `to` is a path or a binary stream. A file at that path is replaced only on success. After an exception, discard
         anything that was written to a stream. `diff` describes `since` and `ignored`.
         """
-        return run_blocking(self._session.patch(to, since, target, ignored, timeout))
+        return run_blocking(self._session.patch(to, since, target, ignored, to_seconds(timeout)))
 
     def archive(
-        self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: float = 1800
+        self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: Duration = 1800
     ) -> ArchiveSummary:
         """Saves a workspace, and writes all its files as a tar, or those of the directory `path`.
 
         `path` is relative to the workspace. Unless `ignored` is true, the tar omits the files that Git ignores. It
         never includes `.git`. `patch` describes `to`.
         """
-        return run_blocking(self._session.archive(to, path, target, ignored, timeout))
+        return run_blocking(self._session.archive(to, path, target, ignored, to_seconds(timeout)))
 
     def patch_against(
-        self, to: Output, upstream: str, *, target: str | None = None, timeout: float = 1800
+        self, to: Output, upstream: str, *, target: str | None = None, timeout: Duration = 1800
     ) -> PatchSummary:
         """Writes a patch for `git apply` that omits the changes which a pull, a merge or a rebase has brought in.
 
@@ -257,46 +258,46 @@ class Sandbox(SdkSandbox):
         The call saves the workspace, and runs Git in a temporary fork, which takes a Pod from the pool and gets no
         Secret. It neither changes nor wakes this sandbox. Raises `GitError` if Git fails, or does not know `upstream`.
         """
-        return run_blocking(patch_against(self._claims, self._session, to, upstream, target, timeout))
+        return run_blocking(patch_against(self._claims, self._session, to, upstream, target, to_seconds(timeout)))
 
-    def extend(self, seconds: int, *, timeout: float = 120) -> None:
+    def extend(self, seconds: Duration, *, timeout: Duration = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.
 
         Raises `ApiError` if the sandbox has already ended.
         """
-        run_blocking(self._session.extend(seconds, timeout))
+        run_blocking(self._session.extend(seconds, to_seconds(timeout)))
 
-    def instance_id(self, *, timeout: float = 120) -> str | None:
+    def instance_id(self, *, timeout: Duration = 120) -> str | None:
         """Returns an ID of the running container, or `None` if no container runs. It never wakes the sandbox.
 
         All clients see the same ID. A changed ID means that all earlier processes are gone, for example after sleep, an
         eviction or a restart.
         """
-        return run_blocking(self._session.instance_id(timeout))
+        return run_blocking(self._session.instance_id(to_seconds(timeout)))
 
-    def suspend(self, *, timeout: float = END_TIMEOUT) -> None:
+    def suspend(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Puts the sandbox to sleep, which ends its processes, and waits for the final saves.
 
         `resume` or the next command wakes the sandbox. Raises `WorkspaceRequiredError` unless the working directory and
         all writable copies are workspaces.
         """
-        run_blocking(self._session.suspend(timeout))
+        run_blocking(self._session.suspend(to_seconds(timeout)))
 
-    def resume(self, *, timeout: float = 180) -> None:
+    def resume(self, *, timeout: Duration = 180) -> None:
         """Wakes a sleeping sandbox in a new Pod from its pool. A sandbox that is awake keeps its Pod."""
-        run_blocking(self._runtime.resume(timeout))
+        run_blocking(self._runtime.resume(to_seconds(timeout)))
 
-    def is_suspended(self, *, timeout: float = 120) -> bool:
+    def is_suspended(self, *, timeout: Duration = 120) -> bool:
         """Reports whether the sandbox sleeps, or has ended."""
-        return run_blocking(self._session.running_claim(timeout)) is None
+        return run_blocking(self._session.running_claim(to_seconds(timeout))) is None
 
-    def terminate(self, *, timeout: float = END_TIMEOUT) -> None:
+    def terminate(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Ends the sandbox, waits for the final saves, and purges the temporary workspaces that it mounts.
 
         Other workspaces are kept, and sandboxes that were forked from this sandbox keep running. This object cannot
         wake again. After a `WaitTimeoutError`, repeat the call to keep waiting.
         """
-        run_blocking(self._claims.terminate(self, timeout))
+        run_blocking(self._claims.terminate(self, to_seconds(timeout)))
 
 
 class SandboxClient(SdkClient[Sandbox]):
@@ -307,7 +308,7 @@ class SandboxClient(SdkClient[Sandbox]):
     - `policy` names the MountPolicy that authorizes the mounts.
     - `namespace` is the default namespace of the calls.
     - `mounts` are mounted into every sandbox.
-    - `user`, `shutdown_after_seconds` (eight hours by default) and `idle_timeout` (in seconds) are the defaults for
+    - `user`, `shutdown_after_seconds` (eight hours by default) and `idle_timeout` are the defaults for
       `create_sandbox`.
     - `token_key` is the service's private key in PEM format. It defaults to `$NODE_MOUNTS_TOKEN_KEY`.
     - `progress` receives a `Progress` while a call waits for a workspace.
@@ -331,8 +332,8 @@ class SandboxClient(SdkClient[Sandbox]):
         namespace: str | None = None,
         user: str | None = None,
         mounts: Sequence[Mount] = (),
-        shutdown_after_seconds: int = DEFAULT_LIFETIME,
-        idle_timeout: int | None = None,
+        shutdown_after_seconds: Duration = DEFAULT_LIFETIME,
+        idle_timeout: Duration | None = None,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -354,15 +355,15 @@ class SandboxClient(SdkClient[Sandbox]):
         self,
         warmpool: str,
         namespace: str | None = None,
-        sandbox_ready_timeout: int = 180,
+        sandbox_ready_timeout: Duration = 180,
         labels: dict[str, str] | None = None,
         *,
         user: str | None = None,
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
-        idle_timeout: int | None = None,
+        idle_timeout: Duration | None = None,
         replace: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         **options: Any,
     ) -> Sandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
@@ -383,12 +384,12 @@ class SandboxClient(SdkClient[Sandbox]):
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         timeout = sandbox_ready_timeout if timeout is None else timeout
-        creation = self._claims.create(warmpool, namespace, timeout, labels, may_replace=replace, **options)
+        creation = self._claims.create(warmpool, namespace, to_seconds(timeout), labels, may_replace=replace, **options)
         sandbox: Sandbox = run_blocking(creation)
         return sandbox
 
     def get_sandbox(
-        self, claim_name: str, namespace: str | None = None, resolve_timeout: int = 30, *, user: str | None = None
+        self, claim_name: str, namespace: str | None = None, resolve_timeout: Duration = 30, *, user: str | None = None
     ) -> Sandbox:
         """Returns an existing sandbox with its mounts, even if another process created the sandbox.
 
@@ -396,7 +397,7 @@ class SandboxClient(SdkClient[Sandbox]):
         has no mounts, `user` is required. Raises the SDK's `SandboxNotFoundError` if the claim does not exist or has
         expired. `resolve_timeout` is in seconds.
         """
-        sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, resolve_timeout))
+        sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, to_seconds(resolve_timeout)))
         return sandbox
 
     def list_all_sandboxes(

@@ -17,6 +17,7 @@ from k8s_agent_sandbox.models import (
 from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
 
+from .._input import Duration, to_seconds, whole_seconds
 from .._sync import run_blocking
 from ._directories import MAX_DOWNLOAD_BYTES, LocalPath, download_dir, upload_dir
 from ._file_errors import with_watch_errors
@@ -62,26 +63,26 @@ class Files(Filesystem):
         check_names_file(path)
         super().write(path, *args, **options)
 
-    def list(self, path: str, timeout: int = 60) -> list[FileEntry]:
+    def list(self, path: str, timeout: Duration = 60) -> list[FileEntry]:
         """Lists a directory."""
         connector: Any = ListingConnector(self.connector, path)
-        return Filesystem(connector, self.tracer, self.trace_service_name).list(path, timeout)
+        return Filesystem(connector, self.tracer, self.trace_service_name).list(path, whole_seconds(timeout, "timeout"))
 
-    def upload_dir(self, source: LocalPath, path: str = ".", timeout: float = 600) -> None:
+    def upload_dir(self, source: LocalPath, path: str = ".", timeout: Duration = 600) -> None:
         """Copies the contents of a local directory into the directory `path`, which keeps its other files.
 
         Each file appears whole or not at all. After a failure, some files may have arrived.
         """
-        run_blocking(upload_dir(self._commands(), source, path, timeout))
+        run_blocking(upload_dir(self._commands(), source, path, to_seconds(timeout)))
 
     def download_dir(
-        self, path: str, destination: LocalPath, timeout: float = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
+        self, path: str, destination: LocalPath, timeout: Duration = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
     ) -> None:
         """Copies the directory `path` to a local one, which must be new or empty, and stays so after a failure.
 
         Special files, other mounts, and symlinks that could lead outside are omitted with a `WorkspaceWarning`.
         """
-        run_blocking(download_dir(self._commands(), path, destination, max_bytes, timeout))
+        run_blocking(download_dir(self._commands(), path, destination, max_bytes, to_seconds(timeout)))
 
     def _commands(self) -> "Commands":
         connector: Any = self.connector
@@ -107,17 +108,17 @@ class _Process(ProcessHandle):
         self._monitor = commands._runtime.monitor_container()
         self._input = ProcessInput(started)
 
-    def write(self, data: str | bytes, timeout: float = 60) -> None:
+    def write(self, data: str | bytes, timeout: Duration = 60) -> None:
         """Waits until the input is in the process's pipe or terminal. Raises `BrokenPipeError` after the exit."""
-        run_blocking(self._monitor.send(self._input.write(input_bytes("data", data), timeout)))
+        run_blocking(self._monitor.send(self._input.write(input_bytes("data", data), to_seconds(timeout))))
 
-    def close_stdin(self, timeout: float = 60) -> None:
+    def close_stdin(self, timeout: Duration = 60) -> None:
         """Ends the input of a process that has no terminal."""
-        run_blocking(self._monitor.send(self._input.close(timeout)))
+        run_blocking(self._monitor.send(self._input.close(to_seconds(timeout))))
 
-    def resize(self, size: PtySize, timeout: float = 60) -> None:
+    def resize(self, size: PtySize, timeout: Duration = 60) -> None:
         """Changes the size of the process's terminal."""
-        run_blocking(self._monitor.send(self._input.resize(size, timeout)))
+        run_blocking(self._monitor.send(self._input.resize(size, to_seconds(timeout))))
 
     def events(self) -> Iterator[ProcessEvent]:
         stop_monitor = self._monitor.on_loss(self.close)
@@ -150,8 +151,8 @@ class Commands(CommandExecutor):
     def run(
         self,
         command: str,
-        timeout: int = 60,
-        command_timeout: float | None = None,
+        timeout: Duration = 60,
+        command_timeout: Duration | None = None,
         *,
         env: Environment = None,
         cwd: str | None = None,
@@ -165,7 +166,7 @@ class Commands(CommandExecutor):
     def start(
         self,
         command: str,
-        timeout: float = 60,
+        timeout: Duration = 60,
         *,
         env: Environment = None,
         cwd: str | None = None,
@@ -173,5 +174,7 @@ class Commands(CommandExecutor):
         pty: PtySize | None = None,
     ) -> Any:
         """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
-        started = run_blocking(self._runtime.start(command, timeout, env, command_flags(cwd, run_as), pty=pty))
+        started = run_blocking(
+            self._runtime.start(command, to_seconds(timeout), env, command_flags(cwd, run_as), pty=pty)
+        )
         return _Process(started, self)

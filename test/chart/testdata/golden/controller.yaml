@@ -2077,7 +2077,8 @@ spec:
   validations:
     - expression: >-
         request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) || has(dyn(oldObject).spec.ttlSeconds) ||
-        has(dyn(oldObject).spec.fork) || dyn(oldObject).spec.?temporary.orValue(false)
+        dyn(oldObject).spec.?temporary.orValue(false) ||
+        has(dyn(oldObject).spec.fork) && !dyn(oldObject).spec.fork.?persistent.orValue(false)
       reason: Forbidden
       message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
     - expression: >-
