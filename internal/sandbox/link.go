@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
 const (
@@ -36,7 +37,8 @@ func newLink(o *options) *cobra.Command {
 		Long: `Keep a symlink in the home directory for each mount: ~/datasets/penguins points to
 /mnt/datalayer/datasets/penguins. The link is created and removed with its mount, and
 its parent directories are created if needed. An existing file, directory or other link
-of that name is left alone.`,
+of that name is left alone. If the home directory is itself a mount, the command fails
+when another volume, such as a VOLUME of the image, hides it or a part of it.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if home == "" {
@@ -50,6 +52,9 @@ of that name is left alone.`,
 			// keep the user out of the container in which they could fix the mode.
 			if err := unix.Access(l.home+"/", unix.W_OK|unix.X_OK); err != nil && !l.isMounted() {
 				return cmdline.WithHint(fmt.Errorf("cannot create links in %s: %w", l.home, err), "set $HOME or --home to a directory that this user can write to")
+			}
+			if err := l.checkHomeIsVisible(); err != nil {
+				return err
 			}
 			if background {
 				return l.daemonize()
@@ -72,6 +77,37 @@ type linker struct {
 
 // isMounted reports whether the home directory is in the volume, and so outlives the container.
 func (l linker) isMounted() bool { return strings.HasPrefix(l.home, l.volume+"/") }
+
+// checkHomeIsVisible fails if the container runtime has mounted something at or beneath a mounted home. What the user
+// saves there would end with the Pod.
+func (l linker) checkHomeIsVisible() error {
+	if !l.isMounted() {
+		return nil
+	}
+	table, err := mnt.ReadMountinfo("/proc/self/mountinfo")
+	if err != nil {
+		return err
+	}
+	if point := hidingMount(table, l.volume, filepath.Clean(l.home)); point != "" {
+		err := fmt.Errorf("a volume at %s hides the files of the home %s", point, l.home)
+		return cmdline.WithHint(err, "rebuild the image without a VOLUME at that path")
+	}
+	return nil
+}
+
+// hidingMount returns the point of a mount at or beneath home that the node agent has not made, or "". The node agent
+// mounts only onto the volume itself, and gVisor shows none of those mounts.
+func hidingMount(table []mnt.Mount, volume, home string) string {
+	for _, m := range table {
+		isOnVolume := slices.ContainsFunc(table, func(parent mnt.Mount) bool {
+			return parent.ID == m.Parent && parent.Point == volume && parent.FSType != "9p"
+		})
+		if strings.HasPrefix(m.Point+"/", home+"/") && !isOnVolume {
+			return m.Point
+		}
+	}
+	return ""
+}
 
 // daemonize re-executes the binary in a new session without this process's output streams, because
 // a container runtime waits until those are closed.

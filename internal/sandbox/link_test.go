@@ -162,3 +162,19 @@ func TestLinkUsesHOMEAndKeepsItsLinksAfterASignal(t *testing.T) {
 	}
 	s.shows("a -> "+filepath.Join(volume, "a"), "b -> "+other)
 }
+
+func TestAnImagesVolumeInAMountedHomeFailsTheStart(t *testing.T) {
+	for _, point := range []string{"/mnt/datalayer/jovyan", "/mnt/datalayer/jovyan/work"} {
+		s := start(t, t.TempDir())
+		s.mounts("jovyan", "groups/lab")
+		link := []string{"link", "--home=/mnt/datalayer/jovyan", "--background"}
+		if status, out := s.run(link...); status != 0 {
+			t.Fatalf("without a volume it ends with %d: %s", status, out)
+		}
+		must(t, s.Ctr.Mkdir("/mnt/datalayer/jovyan/work", 0o755))
+		must(t, s.Ctr.Mount("tmpfs", point))
+		if status, out := s.run(link...); status == 0 || !strings.Contains(out, "a volume at "+point+" hides") {
+			t.Errorf("with a volume at %s it ends with %d: %s", point, status, out)
+		}
+	}
+}

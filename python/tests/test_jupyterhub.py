@@ -1,3 +1,5 @@
+import asyncio
+import json
 import logging
 import re
 from dataclasses import replace
@@ -7,13 +9,17 @@ from typing import Any
 import pytest
 from agent import Agent
 from cluster import Cluster, until
+from jupyterhub import orm
+from traitlets.config import Config
 from transports import LosesResponse
 
 from node_mounts import ApiError, Bucket, Client, Git, Home, Workspace, object_name
 from node_mounts._api import Api
+from node_mounts._deleted_users import check_name
+from node_mounts._held_servers import HeldServers
 from node_mounts._servers import Server, ServerMounts
 from node_mounts._sync import run_blocking
-from node_mounts.jupyterhub import GroupFolders, _pod_uid, folder_name, server_pod
+from node_mounts.jupyterhub import GroupFolders, _pod_uid, check_pods, folder_name, server_pod
 
 FOLDERS = GroupFolders(policy="hub")
 NAMES = [
@@ -171,3 +177,56 @@ def test_a_failed_mount_is_logged(served: Cluster, agent: Agent, caplog: pytest.
     hub.resync()
     run_blocking(hub.reconcile([ada]))
     assert f"groups/a in {agent.pod}: PolicyDenied: " in caplog.text
+
+
+def test_only_a_server_that_keeps_using_a_groups_mount_is_stopped() -> None:
+    folders = replace(FOLDERS, mounts={"b": [Bucket("data", "data")]})
+    stopped = []
+
+    async def stop(name: str) -> None:
+        stopped.append(name)
+
+    def spawner(target: str, code: str = "HELD") -> Any:
+        status = json.dumps({"failed": {target: f"NODE_MOUNT_GATEWAY_{code}"}})
+        pod = {"metadata": {"annotations": {"example.org/node-mount-gateway-ready": status}}}
+        fields: dict[str, Any] = {"name": target, "namespace": "hub", "pod_name": "pod", "pending": None}
+        fields |= {"pod_reflector": SimpleNamespace(pods={"hub/pod": pod}), "user": SimpleNamespace(stop=stop)}
+        return type("Spawner", (), fields)()
+
+    async def run(grace_seconds: float) -> None:
+        hub = SimpleNamespace(log=logging.getLogger(), proxy=SimpleNamespace(delete_user=lambda *_: asyncio.sleep(0)))
+        member = Server("hub", "pod", "uid", "ada", [m.to_dict() for m in folders.mounts_of("a")])
+        spawners = [*map(spawner, ["groups/a", "groups/b", "data", "own"]), spawner("groups/c", "MOUNT_FAILED")]
+        held_servers = HeldServers(hub, grace_seconds)
+        held_servers.reconcile({s: folders._held(s, member) for s in spawners})
+        await asyncio.gather(*held_servers._stops)
+
+    asyncio.run(run(3600))
+    assert not stopped
+    asyncio.run(run(0))
+    assert stopped == ["groups/b", "data"]
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_freed_name_is_refused_until_its_group_is_deleted(is_renamed: bool) -> None:
+    check_pods(Config())
+    db = orm.new_session_factory("sqlite://")()
+    old = orm.User(name="Ada@example.org")
+    db.add_all([old, orm.User(name="bob")])
+    db.commit()
+    new = SimpleNamespace(name=old.name, db=db)
+    check_name(new)
+    if is_renamed:
+        old.name = "lovelace"
+    else:
+        db.delete(old)
+    db.commit()
+
+    [group] = db.query(orm.Group)
+    with pytest.raises(ApiError, match=group.name):
+        check_name(new)
+    db.delete(group)
+    db.commit()
+    check_name(new)
+    db.close()
+    db.get_bind().dispose()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -29,9 +30,14 @@ func callHub(t *testing.T, r reader, method, path string) {
 }
 
 // logIn creates a user in the hub, and returns the Pod of their server once it runs.
-func logIn(t *testing.T, w *world, r reader, name string) (p *corev1.Pod) {
+func logIn(t *testing.T, w *world, r reader, name string) *corev1.Pod {
 	t.Helper()
 	callHub(t, r, "POST", "users/"+url.PathEscape(name))
+	return startServer(t, w, r, name)
+}
+
+func startServer(t *testing.T, w *world, r reader, name string) (p *corev1.Pod) {
+	t.Helper()
 	callHub(t, r, "POST", "users/"+url.PathEscape(name)+"/server")
 	must(t, node.Until(within(t, 5*time.Minute), "the server of "+name, func(ctx context.Context) error {
 		pods, err := w.api.CoreV1().Pods("jhub").List(ctx, metav1.ListOptions{FieldSelector: "status.phase=Running"})
@@ -48,7 +54,8 @@ func logIn(t *testing.T, w *world, r reader, name string) (p *corev1.Pod) {
 	return p
 }
 
-// deleteHubUser follows the page as the administrator of a hub, and returns what its commands print.
+// deleteHubUser follows the page as the administrator of a hub, and returns what its commands print. It leaves a new
+// account with the name.
 func deleteHubUser(t *testing.T, r reader, name string) string {
 	t.Helper()
 	callHub(t, r, "DELETE", "users/"+url.PathEscape(name))
@@ -56,6 +63,16 @@ func deleteHubUser(t *testing.T, r reader, name string) string {
 	const withoutHub = 1 // the block that names the folder in the other way
 	out := r.do(t, strings.Join(slices.Delete(commandBlocks(t, deleteUserPage, "Delete a user"), withoutHub, withoutHub+1), ""))
 	t.Logf("%s:\n%s", deleteUserPage, out)
+
+	callHub(t, r, "POST", "users/"+url.PathEscape(name))
+	const spawn = `api=localhost:8080/hub/api/users/%s; auth="Authorization: token token-of-test"
+		curl -sS -H "$auth" -X POST $api/server; curl -sS -m 60 -H "$auth" $api/server/progress`
+	refusal := r.do(t, fmt.Sprintf(spawn, url.PathEscape(name)))
+	group := regexp.MustCompile(`deleted-user-[\w-]+`).FindString(refusal)
+	if group == "" {
+		t.Fatalf("a new account with the name got: %s", refusal)
+	}
+	callHub(t, r, "DELETE", "groups/"+group)
 	return out
 }
 
@@ -72,7 +89,7 @@ func deletedUserLeavesNoHome(t *testing.T, w *world, r reader) {
 	if _, err := os.Lstat(w.Path("/srv/shared/home/users", p.Labels["node-mounts/home"])); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the home folder: %v", err)
 	}
-	w.refused(t, logIn(t, w, r, name), "cat", "/home/jovyan/diary")
+	w.refused(t, startServer(t, w, r, name), "cat", "/home/jovyan/diary")
 	wantMatch(t, w.in(t, other, "cat", "/home/jovyan/diary"), "hers")
 	r.do(t, "kubectl delete pods -n jhub --all --grace-period=1")
 }
@@ -91,7 +108,7 @@ func deletedUserLeavesNoWorkspace(t *testing.T, w *world, r reader) {
 	if left := r.do(t, "kubectl get workspaces,retaineddata -n jhub -o name"); left != "workspace.mounts.datalayer.io/"+objectname.Prefix("jupyterhub", "emmy")+"jupyter-emmy\n" {
 		t.Errorf("the namespace has\n%s", left)
 	}
-	w.refused(t, logIn(t, w, r, "emm"), "cat", "/home/jovyan/diary")
+	w.refused(t, startServer(t, w, r, "emm"), "cat", "/home/jovyan/diary")
 	callHub(t, r, "POST", "users/emm/servers/old")
 	w.refused(t, w.server(t, "emm", "old"), "cat", "/home/jovyan/diary")
 	wantMatch(t, w.in(t, logIn(t, w, r, "emmy"), "cat", "/home/jovyan/thesis.ipynb"), "Chapter one")

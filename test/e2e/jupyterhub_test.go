@@ -177,6 +177,11 @@ func groupFoldersFollowMembership(t *testing.T, w *world, r reader) {
 	}
 	r.wantNoWarning(t)
 
+	w.in(t, named, "sh", "-c", "cd ~/groups/students; busybox sleep 3600 >/dev/null 2>&1 &")
+	api("DELETE", "groups/students/users", `{"users": ["ada"]}`)
+	r.do(t, "kubectl wait --for=delete pod/"+named.Name+" -n jhub --timeout=3m")
+	contents(t, ada, http.MethodGet, "diary.ipynb", "", http.StatusOK) // this server did not use the folder
+
 	stop()
 	r.do(t, "kubectl delete pods -n jhub --all && kubectl wait --for=delete mountbindings -n jhub -l app.kubernetes.io/managed-by=node-mounts-jupyterhub --timeout=60s")
 }

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import logging
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -15,6 +16,15 @@ MANAGER_LABEL = "app.kubernetes.io/managed-by"
 MANAGER = "node-mounts-jupyterhub"
 # Limits a reconcile, so that a large backlog does not delay the next revocation.
 MAX_CREATES = 50
+
+
+def folder_name(name: str) -> str:
+    """Returns the folder for a group's or a user's name. Different names get different folders, even ignoring case."""
+    if len(name) <= 63 and re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", name):
+        return name
+    # No name that is kept as it is contains two dashes in a row.
+    readable = "-".join(re.findall(r"[a-z0-9]+", name.lower()))[:40].rstrip("-") or "x"
+    return f"{readable}--{hashlib.sha256(name.encode(errors='surrogatepass')).hexdigest()[:20]}"
 
 
 @dataclass(frozen=True)
@@ -138,7 +148,7 @@ class ServerMounts:
             self._report(error, name, f"delete the MountBinding {name}")
         else:
             del self._objects[namespace][name]
-            self._log.info("Node Mounts: revoked the MountBinding %s", name)
+            self._log.info("Node Mounts: deleted the MountBinding %s", name)
 
     def _report(self, error: ApiError, name: str, action: str) -> None:
         if error.transient:

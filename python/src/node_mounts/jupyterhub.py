@@ -8,9 +8,7 @@ In the hub's configuration:
 """
 
 import asyncio
-import hashlib
 import logging
-import re
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,9 +21,12 @@ from kubespawner.clients import shared_client
 
 from ._api import Api
 from ._async_transport import AsyncTransport
+from ._deleted_users import check_name, mark_freed_names
 from ._errors import ApiError, api_error
+from ._held_servers import HeldServers, held_targets
+from ._input import Duration, to_seconds
 from ._mounts import COMMIT, Git, Home, Mount, Workspace
-from ._servers import Server, ServerMounts
+from ._servers import Server, ServerMounts, folder_name
 from ._spawns import check_admission, check_overlap, configured_volume_mounts
 from ._types import Json, Pod
 
@@ -35,15 +36,6 @@ __all__ = ["GroupFolders", "check_pods", "folder_name", "server_pod"]
 POLL_INTERVAL = 1
 RESYNC_INTERVAL = 30
 RETRY_INTERVAL = 3
-
-
-def folder_name(name: str) -> str:
-    """Returns the folder for a group's or a user's name. Different names get different folders, even ignoring case."""
-    if len(name) <= 63 and re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", name):
-        return name
-    # No name that is kept as it is contains two dashes in a row.
-    readable = "-".join(re.findall(r"[a-z0-9]+", name.lower()))[:40].rstrip("-") or "x"
-    return f"{readable}--{hashlib.sha256(name.encode(errors='surrogatepass')).hexdigest()[:20]}"
 
 
 def server_pod(spawner: Any, pod: Json) -> Pod:
@@ -59,17 +51,24 @@ def server_pod(spawner: Any, pod: Json) -> Pod:
     return Pod(metadata["name"], metadata["namespace"], metadata["uid"])
 
 
-def check_pods(config: Any, *, volume: str = "node-mount-gateway") -> None:
+def check_pods(config: Any, *, volume: str = "node-mount-gateway", reuse_names: bool = False) -> None:
     """Checks that the servers' Pods can receive mounts. Call `check_pods(c)` last in the hub's configuration.
 
     `volume` is the name of the volume that receives the mounts. If another volume overlaps it, the call raises
     `InvalidArgumentError`, which stops the hub from starting. Profiles and hooks can still change a Pod when it is
     spawned, so the call also adds a check to `modify_pod_hook`.
+
+    After an account is deleted or renamed, no server starts under its name until an administrator deletes the hub's
+    group `deleted-user-NAME`. Pass `reuse_names=True` if a name always means the same person.
     """
+    if not reuse_names:
+        mark_freed_names()
     check_overlap(configured_volume_mounts(config), volume)
     configured_hook = config.KubeSpawner.get("modify_pod_hook", config.Spawner.get("modify_pod_hook"))
 
     async def modify_and_check(spawner: Any, pod: Any) -> Any:
+        if not reuse_names:
+            check_name(spawner.user)
         modify_pod = configured_hook or spawner.trait_defaults("modify_pod_hook")  # a subclass may have a default
         if modify_pod:
             pod = await maybe_future(modify_pod(spawner, pod))
@@ -100,8 +99,11 @@ class GroupFolders:
     """Further mounts, such as buckets, by group."""
     max_mounts: int = 24
     """The maximum number of mounts per server. The default leaves room for others within `agent.maxMountsPerPod`."""
+    stop_after: Duration = 30
+    """How long a process may keep using a mount that its user has lost. Then the hub stops the server."""
 
     def __post_init__(self) -> None:
+        to_seconds(self.stop_after, "stop_after")
         if not {self.mode, *self.modes.values()} <= {"ro", "rw"}:
             raise ValueError('mode and the values of modes must be "ro" or "rw"')
         if self.include is not None and not callable(self.include):
@@ -149,6 +151,7 @@ class GroupFolders:
 
     async def _run(self, hub: Any) -> None:
         server_mounts = None
+        held_servers = HeldServers(hub, to_seconds(self.stop_after, "stop_after"))
         resync_at = 0.0
         while True:
             await asyncio.sleep(POLL_INTERVAL)
@@ -156,7 +159,9 @@ class GroupFolders:
             if not getattr(hub, "http_server", None):
                 continue
             try:
-                servers = await self._servers(hub)
+                by_spawner = await self._servers(hub)
+                held_servers.reconcile({s: self._held(s, server) for s, server in by_spawner.items() if server.uid})
+                servers = list(by_spawner.values())
                 if server_mounts is None:
                     if not servers:  # the first KubeSpawner configures the Kubernetes client
                         continue
@@ -171,22 +176,35 @@ class GroupFolders:
                 resync_at = 0
                 await asyncio.sleep(RETRY_INTERVAL)
 
-    async def _servers(self, hub: Any) -> list[Server]:
-        servers = []
+    async def _servers(self, hub: Any) -> dict[Any, Server]:
+        """Returns the active servers, by their spawners."""
+        servers: dict[Any, Server] = {}
         for user in list(hub.users.values()):
             spawners = [s for s in user.spawners.values() if s.active and isinstance(s, KubeSpawner)]
             if spawners:
                 mounts = [mount.to_dict() for mount in self.mounts_of(group.name for group in user.groups)]
-                servers += [Server(s.namespace, s.pod_name, _pod_uid(s), user.name, mounts) for s in spawners]
+                servers |= {s: Server(s.namespace, s.pod_name, _pod_uid(s), user.name, mounts) for s in spawners}
                 await asyncio.sleep(0)  # the first access to a user's groups queries the database
         return servers
+
+    def _held(self, spawner: Any, server: Server) -> list[str]:
+        """Returns the targets of groups that the server's user has left, and that the server still uses."""
+        further = {mount.target for mounts in self.mounts.values() for mount in mounts}
+        desired = {mount["target"] for mount in server.mounts}
+        revoked = [target for target in held_targets(_pod_metadata(spawner)) if target not in desired]
+        return [target for target in revoked if target in further or target.startswith(f"{self.target}/")]
+
+
+def _pod_metadata(spawner: Any) -> Json:
+    """Returns the metadata of the Pod with the spawner's Pod name, or an empty object."""
+    reflector = spawner.pod_reflector
+    pod = reflector.pods.get(f"{spawner.namespace}/{spawner.pod_name}") if reflector else None
+    return pod["metadata"] if pod else {}
 
 
 def _pod_uid(spawner: Any) -> str | None:
     """Returns the UID of the spawner's Pod. A Pod of that name may still belong to another user."""
-    reflector = spawner.pod_reflector
-    pod = reflector.pods.get(f"{spawner.namespace}/{spawner.pod_name}") if reflector else None
-    metadata = pod["metadata"] if pod else {}
+    metadata = _pod_metadata(spawner)
     # Until the spawn has its own Pod, one with the user's name may be that of a user who was renamed.
     if spawner.pending == "spawn" and metadata.get("uid") != getattr(spawner, "pod_id", None):
         return None
