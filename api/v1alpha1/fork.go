@@ -11,7 +11,8 @@ const TemporaryIdleTTL = 24 * time.Hour
 // IsTemporary reports whether the workspace's files are purged when it is deleted. A fork is temporary unless it is
 // persistent.
 func (s WorkspaceSpec) IsTemporary() bool {
-	return s.Temporary || s.Fork != nil && !s.Fork.Persistent
+	isTemporaryFork := s.Fork != nil && !s.Fork.Persistent
+	return s.Temporary || isTemporaryFork
 }
 
 // IdleTTL returns how long the workspace may be unused before it is deleted, or 0 if it never expires.

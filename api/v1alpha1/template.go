@@ -140,7 +140,9 @@ func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 // neither temporary nor persistent agrees with both.
 func (t *WorkspaceTemplate) DiffersInLifetime(s WorkspaceSpec) bool {
 	if t.Fork != nil {
-		return t.Fork.Persistent && s.Temporary || t.Temporary && !s.IsTemporary()
+		lacksPersistence := t.Fork.Persistent && s.Temporary
+		lacksExpiry := t.Temporary && !s.IsTemporary()
+		return lacksPersistence || lacksExpiry
 	}
 	return t.CanCreate() && t.Temporary != s.IsTemporary()
 }

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, get_args
+from typing import Any, cast, get_args
 
 import pytest
 from agent import Agent, read_head, workspace_directory
@@ -422,7 +422,7 @@ INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
     (lambda w: w.mount(Git("a", URL + "/$(user)")), "ref", "URL with variables"),
     (lambda w: w.mount(Git("a", URL, "v*")), "ref", "a branch, a tag or a commit ID"),
     (lambda w: w.mount(Image("a", "ada:hunter2@host/a")), "reference", "without a scheme or credentials"),
-    (lambda w: w.mount(Workspace("a", "$(user)")), "name", "lower-case letters"),
+    (lambda w: w.mount(Workspace("a", "$(user)")), "name", "ASCII letters"),
     (lambda w: w.mount(w.workspace(size="1,5GB")), "size", "is not a size"),
     (lambda w: w.mount(w.workspace(size=100)), "size", "from 16Mi to 4Ti"),
     (lambda w: w.mount(w.workspace(git=URL, image="a")), None, "at most one of"),
@@ -439,9 +439,9 @@ INVALID: list[tuple[Callable[[World], object], str | None, str]] = [
     (lambda w: w.client.mount(TERMINATED, WORK), "into", "has been terminated"),
     (lambda w: w.client.unmount(w.pod), "targets", "the call has no targets"),
     (lambda w: w.client.discard(w.pod), "copies", r"one of copies\(\)"),
-    (lambda w: w.client.snapshot_workspace("a", checkpoint=1, name="Deps"), "name", "lowercase"),
-    (lambda w: w.client.snapshot_workspace("a", ttl=WRONG), "ttl", "timedelta"),
-    (lambda w: w.client.snapshot_workspace("a", checkpoint=1, ttl=timedelta(0)), "ttl", "greater than or equal to 1"),
+    (lambda w: w.client.snapshot_workspace("a", checkpoint=1, name="my deps"), "name", "lowercase"),
+    (lambda w: w.client.snapshot_workspace("a", ttl=cast(Any, "1h")), "ttl", "timedelta"),
+    (lambda w: w.client.snapshot_workspace("a", checkpoint=1, ttl=timedelta(0)), "ttl", "positive"),
     (lambda w: w.client.fork(ELSEWHERE, w.pod, target="a"), None, "its own namespace"),
     (lambda w: w.mount(Workspace("a", size="1Gi")), "name", "temporary=True"),
     (lambda w: w.mount(w.workspace(fork="parent")), "fork", "must be a Checkpoint"),

@@ -174,6 +174,11 @@ func repositories(t *testing.T) []crossing {
 			"clone",
 			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "cow", Revision: commit, Size: 4 << 30, Branch: "fix/a", Depth: 5},
 		},
+		{
+			grant.Mount{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "pointers", Mode: grant.ReadOnly, Revision: commit, LFSPointers: true},
+			"pointers",
+			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "ro", Revision: commit, LFSPointers: true},
+		},
 	}
 }
 

@@ -200,18 +200,21 @@ func ignoredAndRootAreReported(f *workspaces) {
 		f.Errorf("the ignored paths are %q, and the status counts %d", ignored, parent.Status.Rewind.Ignored)
 	}
 
-	f.saveFiles(parent, "file", "a", "log", "app/main")
-	_, err := f.store.SeriesOf(parent).Update(f.Context(), func(r *records.Record) error {
-		r.Base = grant.Base{Kind: grant.KindImage, Source: "example.org/image"}
-		r.WorkingDir = "/app"
-		return nil
-	})
-	f.must(err)
+	saveImage := func(names ...string) {
+		f.saveFiles(parent, names...)
+		_, err := f.store.SeriesOf(parent).Update(f.Context(), func(r *records.Record) error {
+			r.Base = grant.Base{Kind: grant.KindImage, Source: "example.org/image"}
+			r.WorkingDir = "/app"
+			return nil
+		})
+		f.must(err)
+	}
+	saveImage("file", "a", "log", "app/main")
 	f.expectPromotion(fork, parent, parentChanged, "app/", "app/main", "log")
 	parent.Status.Target = rootfs.Target
 	f.must(f.api.Status().Update(f.Context(), parent))
 	f.expectPromotion(fork, parent, parentChanged, "app/main")
-	f.saveFiles(parent, "file", "a", "log")
+	saveImage("file", "a", "log")
 	f.expectPromotion(fork, parent, completed)
 }
 

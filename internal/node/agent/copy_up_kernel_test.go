@@ -258,7 +258,8 @@ func TestACopyOfARepositoryGetsItsDatabasesAndNamesWhatLacksContent(t *testing.T
 	mustSave(p, "w")
 	other := n.neighbor()
 	next := enableCopyOnWrite(other.Node).RunningPod("next")
-	mustResumeElsewhere(p, next, m)
+	suspend(p)
+	mustMount(next, m)
 	mustWarn(next, delivery.WarningPrefix+"these submodules")
 }
 

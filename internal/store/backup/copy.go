@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,7 +81,9 @@ type copier struct {
 func (c *copier) try(ctx context.Context) error {
 	next, err := c.readSource(ctx)
 	if next.Purged && next.IsFork() {
-		return cmp.Or(purgeFork(ctx, c.target, next), err)
+		if err := purgeFork(ctx, c.target, next); err != nil {
+			return err
+		}
 	}
 	if err != nil {
 		return err

@@ -79,7 +79,8 @@ func (e *editFinder) needsMore(top, dir string) bool {
 	}
 	mayLeadToWorkingDir := e.rules.IsRoot && strings.HasPrefix(e.rules.workingDirPrefix(), dir)
 	mayBeProtected := mayLeadToWorkingDir || e.rules.protectsIgnored(top, dir)
-	return e.walker.trees.to.LacksIndex || top != e.reportedTop && mayBeProtected
+	mayNeedReport := top != e.reportedTop && mayBeProtected
+	return e.walker.trees.to.LacksIndex || mayNeedReport
 }
 
 func isDotGit(top string) bool { return path.Base(top) == ".git" }

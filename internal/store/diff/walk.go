@@ -289,8 +289,10 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) erro
 
 // hasNothingNew reports whether a directory is left out, beneath a path that is listed already.
 func (w *walker) hasNothingNew(s selection, dir pair) bool {
-	isListed := s.isEmpty() && s.leftOut.Top == w.lastTop
-	return isListed && (w.needsMore == nil || !w.needsMore(w.lastTop, dir.displayPath()))
+	if isListed := s.isEmpty() && s.leftOut.Top == w.lastTop; !isListed {
+		return false
+	}
+	return w.needsMore == nil || !w.needsMore(w.lastTop, dir.displayPath())
 }
 
 // isSameGitlink reports whether both views have a submodule or a nested repository with the same recorded commit, and

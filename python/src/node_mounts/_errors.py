@@ -207,8 +207,9 @@ _REMEDIES = REMEDIES | {
     "Superseded": "Call unmount(), and pass what workspace().recovered lists to snapshot_workspace().",
     "CheckpointNotFound": "Pass one that checkpoints() lists. To keep a checkpoint, pin() it. To keep more, raise"
     " keep_last=, or history_budget= if workspace() shows dropped_checkpoints.",
-    "CheckpointPinned": "Call unpin() for a pin, delete_workspace() for a fork, or purge() for a retained fork. To"
-    " continue a fork without its parent, first pass it to snapshot_workspace(), and start a Workspace with snapshot=.",
+    "CheckpointPinned": "Call unpin() for a pin, delete_workspace() for a fork, or purge() for a retained fork, but"
+    " promote() any that you need first. To continue a fork without its parent, first pass it to snapshot_workspace(),"
+    " and start a Workspace with snapshot=.",
     "WorkspaceRequired": "Mount it as a temporary workspace: Workspace(TARGET, temporary=True), with its base as git=,"
     " image= or snapshot=. For a root, pass Root(image=..., temporary=True). That starts without the present changes.",
     "ParentChanged": "Call fork() again, and apply the first fork's patch() there. To drop the workspace's changes"

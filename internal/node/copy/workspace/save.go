@@ -54,7 +54,8 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 	err = w.report(ctx, err)
 	pending, _ := w.currentRequests()
 	mayHaveInterruptedDrop := pending.Drop != 0
-	if mayHaveInterruptedDrop || w.copy.HasFailed() || err == nil && w.mayNeedPrune {
+	mayNeedPrune := err == nil && w.mayNeedPrune
+	if mayHaveInterruptedDrop || w.copy.HasFailed() || mayNeedPrune {
 		w.wakeSaver()
 	}
 	if err != nil {
@@ -94,8 +95,12 @@ func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind, note s
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}
-	defer layers.Close()
-	return w.save(ctx, layers, kind, note)
+	checkpoint, err := w.save(ctx, layers, kind, note)
+	layers.Close() // this notices a failed filesystem
+	if err != nil && w.copy.HasFailed() && !layers.Stack().Salvage {
+		return grant.Checkpoint{}, errFailed
+	}
+	return checkpoint, err
 }
 
 func (w *workspace) openLayers(ctx context.Context) (stored.Layers, error) {

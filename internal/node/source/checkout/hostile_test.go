@@ -180,7 +180,7 @@ func inspect(t *testing.T, c *checkout.Checkout) {
 	}
 	for _, name := range list(t, filepath.Join(c.Path, ".git")) {
 		switch name {
-		case "HEAD", "config", "index", "objects", "refs", "shallow":
+		case "HEAD", "config", "index", "objects", "placeholders", "refs", "shallow":
 		default:
 			t.Errorf(".git holds %s", name)
 		}

@@ -170,7 +170,7 @@ func TestTheOutputOfACompromisedGitIsNotTrusted(t *testing.T) {
 		"sets a bit":                 {"chmod 6777 tree/README", ""},
 		"leaves a process":           {"(sleep 1000 &) ; true", ""},
 		"adds a configuration": {"printf '[core]\\n\\tfsmonitor = /bin/false\\n' >>tree/.git/config; mkdir -p tree/.git/hooks tree/.git/objects/info; " +
-			"echo / >tree/.git/objects/info/alternates; echo / >tree/.git/commondir; echo x >tree/.git/refs/y", ""},
+			"echo / >tree/.git/objects/info/alternates; echo . >tree/.git/commondir; echo x >tree/.git/refs/y", ""},
 		"closes a folder": {"mkdir tree/closed; chmod 0 tree/closed", ""},
 	} {
 		// The first command writes the files, and the second is the last that runs.
