@@ -36,7 +36,7 @@ func IsFencePrepared(minor uint32) bool {
 func Fence(minor uint32) error { return setSizeLimit(minor, fencedLimit) }
 
 func setSizeLimit(minor uint32, limit uint64) error {
-	device, err := openDevice(minor)
+	device, err := openDevice(minor, os.O_RDWR)
 	if err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ func configureFree(control, backing *os.File) (*os.File, error) {
 	if err := claim(backing, n); err != nil {
 		return nil, err
 	}
-	device, err := openNode(fmt.Sprintf("/dev/loop%d", n), unix.S_IFBLK, func() (uint64, error) { return deviceNumber(n) })
+	device, err := openNode(fmt.Sprintf("/dev/loop%d", n), os.O_RDWR, unix.S_IFBLK, func() (uint64, error) { return deviceNumber(n) })
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func configureFree(control, backing *os.File) (*os.File, error) {
 
 // SetCapacity makes the loop device with this minor number adopt the current size of its file.
 func SetCapacity(minor uint32) error {
-	device, err := openDevice(minor)
+	device, err := openDevice(minor, os.O_RDWR)
 	if err != nil {
 		return err
 	}
@@ -103,6 +103,23 @@ func SetCapacity(minor uint32) error {
 		return fmt.Errorf("set the capacity of %s: %w", device.Name(), err)
 	}
 	return nil
+}
+
+// OpenUnder opens for reading the loop device that has the filesystem of fd. It keeps the device attached until it is closed.
+func OpenUnder(fd int) (*os.File, error) {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return nil, os.NewSyscallError("fstat", err)
+	}
+	if unix.Major(st.Dev) != Major {
+		return nil, errors.New("the filesystem is not on a loop device")
+	}
+	device, err := openDevice(unix.Minor(st.Dev), os.O_RDONLY)
+	if err != nil {
+		return nil, err
+	}
+	_ = unix.Fadvise(int(device.Fd()), 0, 0, unix.FADV_RANDOM) // reading ahead would only fill the page cache
+	return device, nil
 }
 
 // sysfsDir returns the directory in sysfs of the loop device with this minor number.
@@ -115,12 +132,12 @@ func Name(minor uint32) (string, error) {
 }
 
 // openDevice opens the loop device with this minor number.
-func openDevice(minor uint32) (*os.File, error) {
+func openDevice(minor uint32, flag int) (*os.File, error) {
 	name, err := Name(minor)
 	if err != nil {
 		return nil, err
 	}
-	return openNode("/dev/"+name, unix.S_IFBLK, func() (uint64, error) { return unix.Mkdev(Major, minor), nil })
+	return openNode("/dev/"+name, flag, unix.S_IFBLK, func() (uint64, error) { return unix.Mkdev(Major, minor), nil })
 }
 
 // deviceNumber returns the device number of loopN. Its minor is not N if the driver has max_part set.
@@ -138,7 +155,7 @@ func deviceNumber(n int) (uint64, error) {
 
 // openControl opens /dev/loop-control, which also loads the driver.
 func openControl() (*os.File, error) {
-	control, err := openNode("/dev/loop-control", unix.S_IFCHR, func() (uint64, error) { return unix.Mkdev(controlMajor, controlMinor), nil })
+	control, err := openNode("/dev/loop-control", os.O_RDWR, unix.S_IFCHR, func() (uint64, error) { return unix.Mkdev(controlMajor, controlMinor), nil })
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnsupported, err)
 	}
@@ -147,8 +164,8 @@ func openControl() (*os.File, error) {
 
 // openNode opens a device node, and creates it if it is missing: the /dev of a privileged container has
 // only the devices that existed when it started.
-func openNode(path string, fileType uint32, number func() (uint64, error)) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+func openNode(path string, flag int, fileType uint32, number func() (uint64, error)) (*os.File, error) {
+	f, err := os.OpenFile(path, flag, 0)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return f, err
 	}
@@ -159,5 +176,5 @@ func openNode(path string, fileType uint32, number func() (uint64, error)) (*os.
 	if err := unix.Mknod(path, fileType|0o600, int(dev)); err != nil && !errors.Is(err, unix.EEXIST) {
 		return nil, &fs.PathError{Op: "mknod", Path: path, Err: err}
 	}
-	return os.OpenFile(path, os.O_RDWR, 0)
+	return os.OpenFile(path, flag, 0)
 }

@@ -254,3 +254,5 @@ func TestAFailedSaveLeavesTheMountWritableAndNamesNoPathOfTheNode(t *testing.T) 
 		create(t, v.path, "later")
 	}
 }
+
+func (s *spy) MayHaveLosses() bool { return s.view.chunks.MayHaveLosses() }

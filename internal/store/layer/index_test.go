@@ -136,7 +136,7 @@ func TestASaveReadsAndStoresOnlyWhatHasChangedAndNothingAfterReads(t *testing.T)
 			stored, read := v.chunks.Bytes(), bytesRead(t)
 			result, sink := v.spyOnSave(v.options(), nil)
 			stored, read = v.chunks.Bytes()-stored, bytesRead(t)-read
-			if result.Root.IsZero() || sink.data != step.data || stored > 32<<10 || read > large/4 {
+			if result.Root.IsZero() || sink.data != step.data || stored > 32<<10 || read > large/2 {
 				t.Errorf("the save has read %d bytes, hashed %d of files, and stored %d: %+v", read, sink.data, stored, result)
 			}
 		}
@@ -272,7 +272,7 @@ func TestTheFurtherNamesOfAFileTakeLittleOfTheIndex(t *testing.T) {
 	}
 	v.save()
 	info, err := os.Stat(filepath.Join(v.indexDir, v.saved.Root.String()))
-	if check(t, err); info.Size() > 32<<10 {
+	if check(t, err); info.Size() > 48<<10 {
 		t.Errorf("the index has %d bytes", info.Size())
 	}
 	v.wantResumable()

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
+	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 	"github.com/datalayer/node-mounts/internal/store/layer/view"
@@ -100,6 +101,10 @@ func mountAbove(t testing.TB, owner grant.Owner, disk *beneath.Dir, lower upperd
 	check(t, os.Mkdir(state+"/upper", 0o755))
 	v := &overlay{t: t, path: t.TempDir(), disk: disk, chunks: saved.Chunks.(*packtest.Memory), saved: saved, indexDir: t.TempDir(), owner: owner}
 	v.stack = upperdir.Stack{Upper: openRoot(t, state+"/upper"), Pinned: lower.Pinned, Snapshot: lower.Snapshot, Base: lower.Base}
+	if device, err := loop.OpenUnder(disk.Fd()); err == nil {
+		v.stack.Device = device
+		t.Cleanup(func() { device.Close() })
+	}
 	if !saved.Root.IsZero() {
 		_, err := upperdir.Restore(t.Context(), saved, upperdir.Stack{Upper: v.stack.Upper}, upperdir.RestoreOptions{Owner: owner, SetID: true, IndexDir: v.indexDir})
 		check(t, err)

@@ -66,6 +66,12 @@ type Sink interface {
 	Put(ctx context.Context, data []byte) (Digest, error)
 }
 
+// LossReporter is a Sink that can tell whether it still contains all that it was given.
+type LossReporter interface {
+	// MayHaveLosses reports whether a pack is missing, truncated, or marked as damaged.
+	MayHaveLosses() bool
+}
+
 // TotalSize returns the bytes that the packs take in the store.
 func TotalSize(packs []Pack) (bytes int64) {
 	for _, p := range packs {

@@ -215,6 +215,18 @@ func (r *Reader) Has(d Digest) bool {
 	return false
 }
 
+// MayHaveLosses reports whether a pack is missing, truncated, or marked as damaged.
+func (r *Reader) MayHaveLosses() bool {
+	var chunks int64
+	for i := range r.packs {
+		if r.packs[i].Damaged {
+			return true
+		}
+		chunks += r.packs[i].Chunks
+	}
+	return chunks != int64(r.valid)
+}
+
 // Get implements Source. It tries every copy of the chunk. If a pack has been deleted since Open, its chunks are
 // ErrDamaged, so the caller must find out whether a newer record has dropped it.
 func (r *Reader) Get(ctx context.Context, d Digest, buf []byte) ([]byte, error) {

@@ -105,6 +105,11 @@ func (w *Writer) Has(d Digest) bool {
 	return w.hasLocked(d)
 }
 
+// MayHaveLosses implements LossReporter.
+func (w *Writer) MayHaveLosses() bool {
+	return w.options.Existing == nil || w.options.Existing.MayHaveLosses()
+}
+
 func (w *Writer) hasLocked(d Digest) bool {
 	if w.stored.Has(d) {
 		return true

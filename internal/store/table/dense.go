@@ -10,6 +10,9 @@ type Dense[V any] struct {
 	// starts has the index in values of each run that has a value.
 	starts *Map[uint64, int]
 	values *Array[V]
+	// lastRun is the run that was found last plus one, and lastStart is its start.
+	lastRun   uint64
+	lastStart int
 }
 
 // NewDense returns a table of zero values.
@@ -17,9 +20,19 @@ func NewDense[V any](s Space) *Dense[V] {
 	return &Dense[V]{space: s, starts: NewMap[uint64, int](s), values: NewArray[V](s, 0)}
 }
 
+func (d *Dense[V]) find(run uint64) (start int, isKnown bool) {
+	if d.lastRun == run+1 {
+		return d.lastStart, true
+	}
+	if start, isKnown = d.starts.Get(run); isKnown {
+		d.lastRun, d.lastStart = run+1, start
+	}
+	return start, isKnown
+}
+
 // Get returns the value of a number.
 func (d *Dense[V]) Get(number uint64) (value V) {
-	if start, isKnown := d.starts.Get(number / runLength); isKnown {
+	if start, isKnown := d.find(number / runLength); isKnown {
 		value = d.values.Get(start + int(number%runLength))
 	}
 	return value
@@ -27,7 +40,7 @@ func (d *Dense[V]) Get(number uint64) (value V) {
 
 // Set replaces the value of a number.
 func (d *Dense[V]) Set(number uint64, value V) {
-	start, isKnown := d.starts.Get(number / runLength)
+	start, isKnown := d.find(number / runLength)
 	if !isKnown {
 		start = d.starts.Len() * runLength
 		d.starts.Set(number/runLength, start)

@@ -218,6 +218,7 @@ func (d *Draft) openStack() (stack upperdir.Stack, err error) {
 		closeStack(stack)
 		return upperdir.Stack{}, fmt.Errorf("opening the copy's layers for a restore: %w", err)
 	}
+	openDevice(&stack)
 	return stack, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
+	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
 )
@@ -31,6 +32,7 @@ type Layers struct {
 // newLayers requires the copy's lock.
 func (c *Copy) newLayers(lease context.Context, stack upperdir.Stack) *Layers {
 	stack.Salvage = c.HasFailed()
+	openDevice(&stack)
 	return &Layers{copy: c, stack: stack, lease: lease, endReading: c.addReader()}
 }
 
@@ -203,7 +205,17 @@ func (rec Record) openStoredLayers(stack *upperdir.Stack) (err error) {
 	return nil
 }
 
+// openDevice lets saves and restores skip what is unchanged. If it fails, they walk.
+func openDevice(stack *upperdir.Stack) {
+	if device, err := loop.OpenUnder(stack.Upper.Fd()); err == nil {
+		stack.Device = device
+	}
+}
+
 func closeStack(s upperdir.Stack) {
+	if device, isOpen := s.Device.(*os.File); isOpen {
+		device.Close()
+	}
 	s.Upper.Close()
 	s.Pinned.Close()
 	s.Snapshot.Close()

@@ -17,8 +17,16 @@ import (
 func Changes(ctx context.Context, s Stack, dir string, parent pack.Digest) (changed int64, err error) {
 	previous := openIndex(dir, parent, s.Tables)
 	defer previous.close()
-	c := &comparison{upper: newUpper(s), index: previous}
-	return c.measure(ctx)
+	return measure(ctx, s, previous, nil)
+}
+
+// measure returns the estimate of what has changed. chunks is that of a comparison.
+func measure(ctx context.Context, s Stack, x *index, chunks pack.Sink) (changed int64, _ error) {
+	return orWalking(s, func(s Stack) (int64, error) {
+		c := &comparison{upper: newUpper(s), index: x, chunks: chunks, isUnchanged: s.scan(ctx, x)}
+		err := c.run(ctx, func(*format.Entry) error { return nil })
+		return c.changed, err
+	})
 }
 
 // comparison is one walk of the upper directory, which compares each entry with an index.
@@ -27,8 +35,11 @@ type comparison struct {
 	index *index // may be nil
 	// chunks, unless it is nil, must contain the content of a file for its record to count.
 	chunks pack.Sink
+	// isUnchanged, unless it is nil, lets the walk skip directories.
+	isUnchanged isUnchangedFunc
 
-	previous *format.Stream
+	survey   survey
+	previous records
 	// keepsLower is true for a directory that is merged with the same lower directories as in the index.
 	keepsLower format.Parents[bool]
 
@@ -38,21 +49,30 @@ type comparison struct {
 	isStoreIncomplete bool
 }
 
-// measure returns the estimate of what has changed.
-func (c *comparison) measure(ctx context.Context) (changed int64, _ error) {
-	err := c.run(ctx, func(*format.Entry) error { return nil })
-	return c.changed, err
-}
-
-// run passes all entries to visit. It sets their change, and takes from the index what that allows. It does not load
-// those that have changed.
-func (c *comparison) run(ctx context.Context, visit format.Sink) error {
-	c.previous = c.index.entries()
-	err := c.upper.walk(ctx, func(e *format.Entry) error {
+// run passes the entries to visit. It sets their change, and takes from the index what that allows. It does not load
+// those that have changed. visit may turn format.Skipped into format.Unchanged, to get the entries of that directory.
+//
+// Errors: also format.ErrLinksChanged.
+func (c *comparison) run(ctx context.Context, visit format.Sink) (err error) {
+	if c.survey, err = c.index.survey(c.isUnchanged); err != nil {
+		return err
+	}
+	c.previous = c.index.records()
+	err = c.upper.walk(ctx, func(e *format.Entry) error {
 		if err := c.compare(e); err != nil {
 			return err
 		}
-		return visit(e)
+		if e.Link != 0 && e.Change != format.Unchanged {
+			if err := c.upper.noteLink(e.Link, linkMoved); err != nil {
+				return err
+			}
+		}
+		if err := visit(e); err != nil || e.Change != format.Skipped {
+			return err
+		}
+		skipped, _ := c.survey.spanOf(e)
+		c.previous.reader.seek(skipped.end)
+		return c.upper.skip(c.index, e, skipped.hasLinks)
 	})
 	if err != nil {
 		return err
@@ -88,6 +108,10 @@ func (c *comparison) compare(e *format.Entry) error {
 	}
 	if isInSamePlace && c.isAsRecorded(e, was) {
 		takeFrom(e, was, format.Unchanged)
+		isSameInode := e.Inode.Number == was.Inode.Number && e.Inode.Ctime == was.Inode.Ctime
+		if _, isUnchanged := c.survey.spanOf(e); isUnchanged && isSameInode {
+			e.Change = format.Skipped
+		}
 		return nil
 	}
 	c.changed += entryBytes + int64(len(e.Name()))
@@ -120,7 +144,11 @@ type stamp struct {
 }
 
 func stampOf(e *format.Entry) stamp {
-	return stamp{e.Mode, e.UID, e.GID, e.Seconds, e.Nanos, e.Size, e.Inode.Number, e.Link, e.Inode.Ctime, e.Repeated}
+	s := stamp{e.Mode, e.UID, e.GID, e.Seconds, e.Nanos, e.Size, e.Inode.Number, e.Link, e.Inode.Ctime, e.Repeated}
+	if e.IsDir() {
+		s.inode, s.ctime = 0, 0
+	}
+	return s
 }
 
 // isAsRecorded reports whether a record still describes e.
@@ -141,7 +169,7 @@ func (c *comparison) isAsRecorded(e, was *format.Entry) bool {
 
 // takeFrom gives e the fields of its record that a walk does not read.
 func takeFrom(e, was *format.Entry, c format.Change) {
-	e.Change = c
+	e.Change, e.Indexed = c, was.Indexed
 	e.Covers, e.Same = was.Covers, was.Same
 	if !e.IsDir() {
 		e.Target, e.Xattrs, e.Stored = was.Target, was.Xattrs, was.Stored

@@ -3,6 +3,7 @@
 package upperdir
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -35,6 +36,9 @@ type directory struct {
 	// levels are the open directories of all streams, which must be closed in reverse order.
 	levels []*level
 	buf    []byte
+	// links is by inode number, and skipped reads the index for it.
+	links   *table.Dense[linkState]
+	skipped *reader
 }
 
 const (
@@ -86,16 +90,16 @@ func (d *directory) walk(ctx context.Context, visit format.Sink) error {
 			d.slots.Release(1)
 		}
 	}()
-	isSeen := table.NewDense[bool](d.tables)
+	d.links = table.NewDense[linkState](d.tables)
 	return d.open(ctx, "").Each(func(e *format.Entry) error {
 		visited++
 		if e.Link == 0 {
 			return visit(e)
 		}
-		if isSeen.Get(e.Link) {
-			return visit(&format.Entry{Key: e.Key, Mode: format.TypeFile, Link: e.Link, Repeated: true})
+		if d.links.Get(e.Link) != 0 {
+			return visit(&format.Entry{Key: e.Key, Mode: format.TypeFile, Link: e.Link, Repeated: true, Inode: e.Inode})
 		}
-		isSeen.Set(e.Link, true)
+		d.links.Set(e.Link, linkSeen)
 		return visit(e)
 	})
 }
@@ -285,6 +289,7 @@ func (d *directory) stat(l *level) (*format.Entry, error) {
 	e.Mode = st.Mode
 	e.UID, e.GID = st.Uid, st.Gid
 	e.Seconds, e.Nanos = st.Mtim.Sec, st.Mtim.Nsec
+	e.Inode = format.Inode{Dir: l.fd, Number: st.Ino, Ctime: st.Ctim.Nano(), Allocated: st.Blocks * 512}
 	if e.IsDir() {
 		fd, err := openat(l.fd, l.last, listFlags)
 		if err != nil {
@@ -304,7 +309,6 @@ func (d *directory) stat(l *level) (*format.Entry, error) {
 		}
 		return e, nil
 	}
-	e.Inode = format.Inode{Dir: l.fd, Number: st.Ino, Ctime: st.Ctim.Nano(), Allocated: st.Blocks * 512}
 	if st.Nlink > 1 {
 		e.Link = st.Ino
 	}
@@ -323,11 +327,11 @@ func (d *directory) stat(l *level) (*format.Entry, error) {
 
 // load reads the target and the extended attributes of the latest entry, unless it is a directory or a whiteout.
 func (d *directory) load(e *format.Entry) error {
-	if e.Inode.Number == 0 { // stat sets it only for the entries that need loading
+	if !hasOwnRecord(e) {
 		return nil
 	}
-	if !e.Is(unix.S_IFLNK) {
-		return d.loadXattrs(e, procPath(e.Inode.Dir, e.Name()))
+	if err := d.loadXattrs(e, procPath(e.Inode.Dir, e.Name())); err != nil || !e.Is(unix.S_IFLNK) {
+		return err
 	}
 	n, err := unix.Readlinkat(e.Inode.Dir, e.Name(), d.buf)
 	if errors.Is(err, unix.EINVAL) { // it is not a symlink any more
@@ -340,7 +344,7 @@ func (d *directory) load(e *format.Entry) error {
 func (d *directory) loadXattrs(e *format.Entry, path string) error {
 	buf := d.buf[:format.MaxXattrs] // the kernel allocates as much
 	n, err := unix.Llistxattr(path, buf)
-	e.Inode.LacksOrigin = n == 0 && err == nil && !e.IsDir()
+	e.Inode.LacksOrigin = err == nil && !e.IsDir() && !bytes.Contains(buf[:n], []byte(format.XattrOrigin))
 	if n <= 0 || err != nil {
 		return format.PathError("listxattr", e.Key, err)
 	}

@@ -100,7 +100,7 @@ var errExhausted = errors.New("the early pass has no more room")
 
 // run stores the changed files that earlier passes have missed. Every write after start gives its file a later ctime.
 func (p *earlyPass) run(ctx context.Context, start time.Time) error {
-	c := p.saver.newComparison()
+	c := p.saver.newComparison(ctx)
 	err := c.run(ctx, func(e *format.Entry) error {
 		if !p.isWorthReading(e) {
 			return nil

@@ -3,12 +3,10 @@
 package upperdir
 
 import (
-	"bufio"
 	"bytes"
-	"context"
-	"crypto/sha256"
-	"errors"
+	"encoding/binary"
 	"hash"
+	"hash/crc32"
 	"io"
 	"os"
 	"path/filepath"
@@ -16,7 +14,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/layer/internal/format"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/table"
@@ -25,18 +22,23 @@ import (
 // index describes the upper directory as one tree records it: for each entry, the state of its inode together with its
 // stored form. A save therefore reads neither an unchanged file nor the store.
 //
-// Its file is named after the tree's root, so no crash can pair it with another tree. The records are followed by a
-// SHA-256 of indexVersion, themselves and that root. A file that does not match it counts as missing.
+// Its file is named after the tree's root, so no crash can pair it with another tree. It consists of frames, the newest
+// ctime in them, and a checksum of indexVersion, all that, and the root. A file that does not match it counts as missing.
 type index struct {
-	file *os.File
-	size int64 // of the records
-	// files holds, for each file with content and a single name, the offset of the attributes in its record.
+	file        *os.File
+	size        int64 // of the frames
+	newestCtime int64
+	tables      table.Space
+	// files holds, for each file with content and a single name, the offset of its frame. It is nil until it is needed.
 	files  *table.Dense[int64]
 	lookup *reader
 }
 
-// indexVersion must change whenever appendRecord does, except for a new flag whose absence is safe.
-const indexVersion = "node-mounts index 1\n"
+const (
+	// indexVersion must change whenever a frame or a record does, except for a new flag whose absence is safe.
+	indexVersion = "node-mounts index 2\n"
+	footerSize   = 8 + crc32.Size
+)
 
 // openIndex returns the index of the tree with that root, or nil if dir contains no intact one. It removes all other
 // files.
@@ -77,8 +79,8 @@ func readIndex(dir string, root pack.Digest, tables table.Space) *index {
 	if err != nil {
 		return nil
 	}
-	x := &index{file: f, files: table.NewDense[int64](tables)}
-	if !x.verify(root) || !x.findFiles() {
+	x := &index{file: f, tables: tables}
+	if !x.verify(root) {
 		x.close()
 		return nil
 	}
@@ -91,8 +93,9 @@ func (x *index) close() {
 	}
 }
 
+// newIndexHash need only notice accidents, because no tenant can write to an index.
 func newIndexHash() hash.Hash {
-	sum := sha256.New()
+	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	sum.Write([]byte(indexVersion))
 	return sum
 }
@@ -102,189 +105,72 @@ func (x *index) verify(root pack.Digest) (isIntact bool) {
 	if err != nil {
 		return false
 	}
-	x.size = info.Size() - sha256.Size
+	x.size = info.Size() - footerSize
 	sum := newIndexHash()
+	var footer [footerSize]byte
 	if _, err := io.CopyN(sum, x.file, x.size); err != nil {
 		return false
 	}
+	if _, err := x.file.ReadAt(footer[:], x.size); err != nil {
+		return false
+	}
+	x.newestCtime = int64(binary.LittleEndian.Uint64(footer[:]))
+	sum.Write(footer[:8])
 	sum.Write(root[:])
-	recorded, err := io.ReadAll(x.file)
-	return err == nil && bytes.Equal(recorded, sum.Sum(nil))
+	return bytes.Equal(footer[8:], sum.Sum(nil))
 }
 
-func (x *index) findFiles() (isReadable bool) {
+// readerAt returns a reader of the frames from that offset on.
+func (x *index) readerAt(offset int64) *reader {
 	r := newReader(x.file, x.size)
-	for r.offset() < x.size && r.err == nil {
-		r.key()
-		offset := r.offset()
-		if e := r.attributes(); e.HasContent() && e.Link == 0 {
-			x.files.Set(e.Inode.Number, offset)
-		}
-	}
-	x.lookup = r
-	return r.err == nil
-}
-
-// entries returns the records in the order of their keys. x may be nil.
-func (x *index) entries() *format.Stream {
-	if x == nil {
-		return format.NoEntries(nil)
-	}
-	return &format.Stream{Read: newReader(x.file, x.size).record}
+	r.seek(offset)
+	return r
 }
 
 // findFile returns the record with the inode number of e, wherever that was, or nil. x may be nil.
 func (x *index) findFile(e *format.Entry) (*format.Entry, error) {
-	if x == nil || !e.HasContent() {
+	if x == nil || !e.HasContent() || e.Inode.Ctime > x.newestCtime {
 		return nil, nil
+	}
+	if x.files == nil {
+		x.findFiles()
 	}
 	offset := x.files.Get(e.Inode.Number)
-	if offset == 0 {
-		return nil, nil
+	if offset == 0 { // that is the root's
+		return nil, x.lookup.err
 	}
 	x.lookup.seek(offset)
+	f := x.lookup.frame()
+	x.lookup.number() // the key is relative to that of another record
+	x.lookup.string(format.MaxName)
 	was := x.lookup.attributes()
+	f.complete(was)
 	return was, x.lookup.err
 }
 
-// indexWriter writes a new index. A save succeeds without one, so its errors are kept for commit.
-type indexWriter struct {
-	dir     string
-	file    *os.File // nil if there is to be no index, or it could not be created
-	room    int64    // how many more bytes it may take
-	space   *reservation
-	out     *bufio.Writer
-	sum     hash.Hash
-	scratch []byte
-	err     error
-}
-
-const stagedIndex = "staged"
-
-// newIndexWriter returns a writer that does nothing if dir is "". The caller must call close.
-func newIndexWriter(dir string, maxBytes int64, space *reservation) *indexWriter {
-	w := &indexWriter{dir: dir, room: maxBytes, space: space, sum: newIndexHash()}
-	if dir == "" {
-		return w
-	}
-	w.file, w.err = os.OpenFile(filepath.Join(dir, stagedIndex), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	w.out = bufio.NewWriterSize(w.file, 64<<10)
-	return w
-}
-
-func (w *indexWriter) add(e *format.Entry) {
-	if w.file != nil {
-		w.scratch = appendRecord(w.scratch[:0], e)
-		w.sum.Write(w.scratch)
-		w.write(w.scratch)
-	}
-}
-
-func (w *indexWriter) write(p []byte) {
-	w.room -= int64(len(p))
-	if w.err == nil && w.room < 0 {
-		w.err = ErrNodeLimit
-	}
-	if w.err == nil {
-		w.err = w.space.add(int64(len(p)))
-	}
-	if w.err == nil {
-		_, w.err = w.out.Write(p)
-	}
-}
-
-// commit makes the records the index of the tree with that root. It syncs nothing, because an index that a power cut
-// has torn does not match its checksum.
-func (w *indexWriter) commit(root pack.Digest) error {
-	if w.dir == "" {
-		return nil
-	}
-	w.sum.Write(root[:])
-	w.write(w.sum.Sum(nil))
-	if w.err == nil {
-		w.err = w.out.Flush()
-	}
-	if w.err == nil {
-		w.err = unix.Rename(w.file.Name(), filepath.Join(w.dir, root.String()))
-	}
-	return format.FileError("write the index", w.err)
-}
-
-func (w *indexWriter) close() {
-	if w.file != nil {
-		w.file.Close()
-		_ = os.Remove(w.file.Name()) // unless commit has renamed it
-	}
-}
-
-// errNotRestored means that an upper directory differs from the tree that it was restored from.
-var errNotRestored = errors.New("the restore has left something out")
-
-// writeIndex replaces the indexes by that of the tree that has just been restored. It reads no file's data. Without an
-// index, the next save reads every file, so it ignores errors. It writes none if the restore has left something out.
-func (r *restorer) writeIndex(ctx context.Context, restored layer.Tree) {
-	defer awaitTick(time.Now())
-	openIndex(r.IndexDir, pack.Digest{}, r.stack.Tables).close() // this removes the indexes of earlier content
-	if r.hasLeftOut {
-		return
-	}
-	w := newIndexWriter(r.IndexDir, nodeLimitsOf(r.stack).index, &reservation{})
-	defer w.close()
-	if err := indexRestored(ctx, newUpper(r.stack), restored, w); err == nil {
-		_ = w.commit(restored.Root)
-	}
-}
-
-// indexRestored takes each entry's attributes from the disk, where its owner may be another, and its stored form from
-// the tree.
-func indexRestored(ctx context.Context, upper *directory, restored layer.Tree, w *indexWriter) error {
-	tree, err := format.Open(ctx, restored)
-	if err != nil {
-		return err
-	}
-	saved := tree.Entries(ctx)
-	defer saved.Close()
-	err = upper.walk(ctx, func(e *format.Entry) error {
-		was := saved.Pop()
-		if saved.Err != nil {
-			return saved.Err
+func (x *index) findFiles() {
+	x.files = table.NewDense[int64](x.tables)
+	x.lookup = x.readerAt(0)
+	for f := range x.lookup.subtree() {
+		if f.has(frameContent) && !f.has(frameLink) {
+			x.files.Set(f.inode, f.offset)
 		}
-		if was == nil || !isRestoredFrom(e, was) {
-			return errNotRestored
-		}
-		e.Covers, e.Same = was.Covers, was.Same
-		e.Inode.LacksOrigin = !e.IsDir()
-		if e.HasContent() {
-			e.Stored = was.Stored
-		}
-		if len(was.Xattrs) > 0 || was.Target != "" {
-			if err := upper.load(e); err != nil {
-				return err
-			}
-		}
-		w.add(e)
-		return nil
-	})
-	if err != nil {
-		return err
 	}
-	if saved.Peek() != nil {
-		return errNotRestored
-	}
-	return saved.Err
 }
 
-// isRestoredFrom reports whether an entry of the disk is what a restore creates for one of a tree.
-func isRestoredFrom(e, was *format.Entry) bool {
-	if e.Key != was.Key || e.Repeated != was.Repeated {
-		return false
+// records reads an index in the order of its keys.
+type records struct {
+	*format.Stream
+	reader *reader
+}
+
+// records returns all entries. x may be nil.
+func (x *index) records() records {
+	if x == nil {
+		return records{Stream: format.NoEntries(nil)}
 	}
-	if was.Repeated { // the tree records the attributes only at the first name
-		return true
-	}
-	isMerged := e.Xattr(format.XattrOpaque) == ""
-	wasMerged := was.Xattr(format.XattrOpaque) == ""
-	return e.Is(was.Mode&format.TypeMask) && e.Size == was.Size && isMerged == wasMerged
+	r := x.readerAt(0)
+	return records{Stream: &format.Stream{Read: r.framedRecord}, reader: r}
 }
 
 // awaitTick returns once every new ctime is later than t. The kernel takes them from a clock that lags by some

@@ -20,14 +20,20 @@ import (
 type lowerLayers struct {
 	pinned, snapshot, base *directory
 	dirs                   format.Parents[position]
-	// pinnedLinks holds, for each file with hard links that is the same as one of Stack.Pinned, the link of that one.
-	pinnedLinks *table.Dense[uint64]
+	links                  *table.Dense[linkedFile] // by inode number
+}
+
+// linkedFile is a file with hard links whose first name was not skipped.
+type linkedFile struct {
+	isKnown bool
+	// pinnedLink is the link of the file in Stack.Pinned that it is the same as, or 0.
+	pinnedLink uint64
 }
 
 func newLowerLayers(s Stack) *lowerLayers {
 	return &lowerLayers{
 		pinned: newDirectory(s.Pinned), snapshot: newDirectory(s.Snapshot), base: newDirectory(s.Base),
-		pinnedLinks: table.NewDense[uint64](s.Tables),
+		links: table.NewDense[linkedFile](s.Tables),
 	}
 }
 
@@ -39,7 +45,7 @@ func (l *lowerLayers) annotate(ctx context.Context, e *format.Entry) (file *lowe
 		l.dirs.Push(e.Key, position{})
 		return nil, nil
 	}
-	if isKnown := e.Change == format.Unchanged && e.Covers != format.CoversUnknown; !isKnown {
+	if isKnown := e.Change >= format.Unchanged && e.Covers != format.CoversUnknown; !isKnown {
 		file, err = l.compare(ctx, parent, e)
 	}
 	if err != nil || !e.IsDir() {
@@ -56,18 +62,27 @@ func (l *lowerLayers) annotate(ctx context.Context, e *format.Entry) (file *lowe
 // annotateLink follows the comparison of e's content. A further hard link is the same as what it covers if the first
 // name is, and if both cover one file of a fork's pinned checkpoint, as after a copy-up of all its names.
 func (l *lowerLayers) annotateLink(ctx context.Context, e *format.Entry) error {
-	if e.Repeated {
-		e.Same = l.pinnedLinks.Get(e.Link) != 0 // the index misses a write to the file
+	if e.Link == 0 {
+		return nil
 	}
-	if e.Link == 0 || !e.Same {
+	first := l.links.Get(e.Link)
+	switch {
+	case !e.Repeated:
+		l.links.Set(e.Link, linkedFile{isKnown: true})
+	case !first.isKnown: // no name of the file has changed then
+		return nil
+	default:
+		e.Same = first.pinnedLink != 0
+	}
+	if !e.Same {
 		return nil
 	}
 	covered, err := l.pinned.opener().Lookup(ctx, format.Join(l.dirs.Of(e.Key).pinned, e.Name()))
 	switch {
 	case e.Repeated:
-		e.Same = covered != nil && covered.Link == l.pinnedLinks.Get(e.Link)
+		e.Same = covered != nil && covered.Link == first.pinnedLink
 	case covered != nil:
-		l.pinnedLinks.Set(e.Link, covered.Link)
+		l.links.Set(e.Link, linkedFile{isKnown: true, pinnedLink: covered.Link})
 	}
 	return err
 }

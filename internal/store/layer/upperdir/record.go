@@ -12,7 +12,8 @@ import (
 )
 
 // The index and the spool are sequences of records, one for each entry. They never leave the node, and only this
-// program writes them. Unlike an entry of a tree, a record contains all attributes, and the state of the inode.
+// program writes them. Unlike an entry of a tree, a record contains all attributes. Each of the two puts the state of
+// the inode before it.
 
 // The flags of a record. The lowest two bits are its coverage.
 const (
@@ -35,12 +36,12 @@ func appendRecord(b []byte, e *format.Entry) []byte {
 		flags |= recordLacksOrigin
 	}
 	b = format.AppendString(format.AppendNumbers(b, uint64(len(parent))), name)
-	b = format.AppendNumbers(b, flags, uint64(e.Change), uint64(e.Mode), e.Link)
+	b = format.AppendNumbers(b, flags, uint64(e.Mode), e.Link)
 	if isOnlyAName(e) {
 		return b
 	}
 	b = format.AppendNumbers(b, uint64(e.UID), uint64(e.GID), uint64(e.Seconds), uint64(e.Nanos), uint64(e.Size))
-	b = format.AppendNumbers(b, e.Inode.Number, uint64(e.Inode.Ctime), uint64(e.Stored.Data), uint64(e.Stored.Blocks))
+	b = format.AppendNumbers(b, uint64(e.Stored.Data), uint64(e.Stored.Blocks))
 	b = format.AppendRef(b, e.Stored)
 	b = format.AppendString(b, e.Target)
 	return format.AppendXattrs(b, e.Xattrs)
@@ -48,6 +49,11 @@ func appendRecord(b []byte, e *format.Entry) []byte {
 
 // isOnlyAName reports whether e takes nothing but its name on the disk, so that its record must be as small.
 func isOnlyAName(e *format.Entry) bool { return e.Repeated || e.Is(format.TypeWhiteout) }
+
+// hasOwnRecord reports whether e is the first name of an inode other than a directory, a whiteout or a device.
+func hasOwnRecord(e *format.Entry) bool {
+	return !e.IsDir() && !isOnlyAName(e) && !e.Is(format.TypeAbsent)
+}
 
 // reader reads a file of the node. After an error, its calls return zero values.
 type reader struct {
@@ -57,7 +63,7 @@ type reader struct {
 	buf    []byte
 	unread []byte // the rest of buf
 	last   string // the key of the previous record
-	text   []byte // the latest string
+	text   []byte // for take
 	err    error
 }
 
@@ -100,6 +106,18 @@ func (r *reader) read(p []byte) {
 	}
 }
 
+// take returns the next n bytes, which are valid until the next call.
+func (r *reader) take(n int) []byte {
+	if n <= len(r.unread) {
+		taken := r.unread[:n]
+		r.unread = r.unread[n:]
+		return taken
+	}
+	r.text = slices.Grow(r.text[:0], n)[:n]
+	r.read(r.text)
+	return r.text
+}
+
 // ReadByte implements io.ByteReader.
 func (r *reader) ReadByte() (byte, error) {
 	var b [1]byte
@@ -128,22 +146,13 @@ func (r *reader) length(limit int) int {
 	return int(n)
 }
 
-func (r *reader) string(limit int) string {
-	length := r.length(limit)
-	r.text = slices.Grow(r.text[:0], length)[:length]
-	r.read(r.text)
-	return string(r.text)
-}
+func (r *reader) string(limit int) string { return string(r.take(r.length(limit))) }
 
-// record returns the next record, or nil after the last.
-func (r *reader) record() (*format.Entry, error) {
-	if r.offset() == r.size {
-		return nil, r.err
-	}
+func (r *reader) record() *format.Entry {
 	key := r.key()
 	e := r.attributes()
 	e.Key = key
-	return e, r.err
+	return e
 }
 
 // key reads the first part of a record.
@@ -160,7 +169,6 @@ func (r *reader) attributes() *format.Entry {
 	flags := r.number()
 	e := &format.Entry{Covers: format.Coverage(flags % recordSame), Same: flags&recordSame != 0, Repeated: flags&recordRepeated != 0}
 	e.Inode.LacksOrigin = flags&recordLacksOrigin != 0
-	e.Change = format.Change(r.number())
 	e.Mode = uint32(r.number())
 	e.Link = uint64(r.number())
 	if isOnlyAName(e) {
@@ -171,8 +179,6 @@ func (r *reader) attributes() *format.Entry {
 	e.Seconds = r.number()
 	e.Nanos = r.number()
 	e.Size = r.number()
-	e.Inode.Number = uint64(r.number())
-	e.Inode.Ctime = r.number()
 	e.Stored.Data = r.number()
 	e.Stored.Blocks = r.number()
 	e.Stored.Form = format.Form(r.number())

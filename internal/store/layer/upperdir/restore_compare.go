@@ -18,7 +18,21 @@ import (
 // differences receives the results of restorer.compare, in the order of their keys.
 type differences struct {
 	// equal gets an entry of the disk that can stay, extra one that cannot, and missing one of the tree that must be created.
-	equal, extra, missing format.Sink
+	equal          func(onDisk *format.Entry, as keptEntry) error
+	extra, missing format.Sink
+}
+
+// keptEntry is an entry of the disk that stays. It is the zero value for any other.
+type keptEntry struct {
+	change format.Change // format.Unchanged or format.Skipped
+	// These describe a directory that is skipped.
+	offset, bytes, diskBytes int64
+	hasLinks                 bool
+}
+
+func (r *restorer) keptAs(e *format.Entry) keptEntry {
+	kept, _ := r.kept.Get(pack.Sum([]byte(e.Key)))
+	return kept
 }
 
 // compare walks the directory and the tree together. Only the index vouches for the content of a file on the disk.
@@ -29,15 +43,18 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 	}
 	reportMissingBefore := func(key string) error {
 		for wanted.Peek() != nil && wanted.Peek().Key < key {
-			if err := report.missing(wanted.Pop()); err != nil {
+			e := wanted.Pop()
+			if err := errors.Join(r.links.change(uint32(e.Link)), report.missing(e)); err != nil {
 				return err
 			}
 		}
 		return wanted.Err
 	}
 
-	c := &comparison{upper: newUpper(r.stack), index: openNewestIndex(r.IndexDir, r.stack.Tables)}
-	defer c.index.close()
+	c := &comparison{upper: newUpper(r.stack), index: r.index}
+	if r.isUnchanged != nil {
+		c.isUnchanged = r.maySkip
+	}
 	var omittedErr error
 	c.upper.omitted = func(path string, why layer.Reason) {
 		if why == layer.PathTooLong && omittedErr == nil { // the walk has no entry for it
@@ -49,10 +66,17 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 			return err
 		}
 		if !wanted.NextIs(onDisk.Key) || !r.canStay(onDisk, wanted.Peek()) {
-			return report.extra(onDisk)
+			onDisk.Change = min(onDisk.Change, format.Unchanged)
+			return errors.Join(r.links.change(onDisk.Indexed.Link), report.extra(onDisk))
 		}
-		wanted.Pop()
-		return report.equal(onDisk)
+		kept, err := r.decideOnKept(c, onDisk, wanted.Pop())
+		if err != nil {
+			return err
+		}
+		if kept.change == format.Skipped {
+			wanted.Skip(onDisk.Key)
+		}
+		return report.equal(onDisk, kept)
 	})
 	if err == nil {
 		err = reportMissingBefore(format.Nowhere) // nowhere sorts after every key
@@ -61,13 +85,16 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 }
 
 // canStay reports whether an entry of the disk can serve for one of the tree. A directory gets its attributes again in
-// any case. The further names of a file never stay, because linking them again is cheap, and right for any change of links.
+// any case. The further names of a file stay only if nothing about it changes, because linking them again is right for any
+// change of links.
 func (r *restorer) canStay(onDisk, wanted *format.Entry) bool {
 	switch {
 	case onDisk.IsDir(), onDisk.Is(format.TypeWhiteout):
 		return wanted.Is(onDisk.Mode & format.TypeMask)
-	case onDisk.Change == format.Changed, onDisk.Repeated, wanted.Repeated:
+	case onDisk.Change == format.Changed, onDisk.Repeated != wanted.Repeated:
 		return false
+	case onDisk.Repeated:
+		return onDisk.Indexed.Link == uint32(wanted.Link) && !r.links.changes(onDisk.Indexed.Link)
 	}
 	local := *wanted
 	local.Xattrs = slices.Clone(wanted.Xattrs)
@@ -77,30 +104,67 @@ func (r *restorer) canStay(onDisk, wanted *format.Entry) bool {
 	return hasSameContent && stampOf(onDisk) == stampOf(&local) && slices.Equal(onDisk.Xattrs, local.Xattrs)
 }
 
+// decideOnKept takes an entry that can stay. It lets the walk skip a directory only if that has the wanted listing.
+func (r *restorer) decideOnKept(c *comparison, onDisk, wanted *format.Entry) (keptEntry, error) {
+	kept := keptEntry{change: format.Unchanged}
+	losesOrigin := hasOwnRecord(onDisk) && !onDisk.Inode.LacksOrigin // which gives all its names a new ctime
+	if onDisk.Indexed.Link != uint32(wanted.Link) || losesOrigin {
+		return kept, errors.Join(r.links.change(onDisk.Indexed.Link), r.links.change(uint32(wanted.Link)))
+	}
+	if onDisk.Change != format.Skipped {
+		return kept, nil
+	}
+	span, _ := c.survey.spanOf(onDisk)
+	s, err := r.index.subtreeAt(span.end)
+	if err != nil || s.Listing != wanted.Stored {
+		onDisk.Change = format.Unchanged
+		return kept, err
+	}
+	return keptEntry{format.Skipped, onDisk.Indexed.Offset, s.Bytes, s.DiskBytes, span.hasLinks}, nil
+}
+
 // removeDiffering removes the entries that cannot stay, and announces the chunks of the missing ones to their source.
 func (r *restorer) removeDiffering(ctx context.Context, chunks pack.Source) error {
-	r.kept = table.NewMap[pack.Digest, struct{}](r.stack.Tables)
+	r.kept = table.NewMap[pack.Digest, keptEntry](r.stack.Tables)
 	return pack.Prefetch(ctx, chunks, func(want func(pack.Digest)) error {
-		const maxOverestimate = 8 // of format.DiskUsage
-		room := sizeOfFilesystem(r.stack)
+		checkSize := r.newSizeCheck()
 		return r.compare(ctx, differences{
-			equal: func(onDisk *format.Entry) error {
-				r.kept.Set(pack.Sum([]byte(onDisk.Key)), struct{}{})
+			equal: func(onDisk *format.Entry, as keptEntry) error {
+				r.kept.Set(pack.Sum([]byte(onDisk.Key)), as)
 				return format.PathError("update", onDisk.Key, r.keep(onDisk))
 			},
 			extra: func(onDisk *format.Entry) error {
+				r.noteChange(onDisk)
 				err := r.stack.Upper.RemoveAll(ctx, format.PathOf(onDisk.Key))
 				return format.PathError("update", onDisk.Key, format.FileError("remove it", err))
 			},
 			missing: func(e *format.Entry) error {
-				// A few chunks can describe a tree whose walk would take years.
-				if room -= format.DiskUsage(e) / maxOverestimate; room < 0 {
-					return format.PathError("restore", e.Key, unix.ENOSPC)
+				if err := checkSize(e); err != nil {
+					return err
 				}
 				return r.announce(ctx, e, want)
 			},
 		})
 	})
+}
+
+// newSizeCheck returns a sink that fails once its entries cannot fit. A few chunks can describe a tree whose walk would take
+// years.
+func (r *restorer) newSizeCheck() format.Sink {
+	const maxOverestimate = 8 // of format.DiskUsage
+	room := sizeOfFilesystem(r.stack)
+	return func(e *format.Entry) error {
+		if room -= format.DiskUsage(e) / maxOverestimate; room < 0 {
+			return format.PathError("restore", e.Key, unix.ENOSPC)
+		}
+		return nil
+	}
+}
+
+func (r *restorer) noteChange(e *format.Entry) {
+	if r.OnChange != nil {
+		r.OnChange(format.PathOf(e.Key))
+	}
 }
 
 // announce passes the chunks of a file to want. It leaves damage to the read of that file.
@@ -125,7 +189,7 @@ func (r *restorer) eachExtent(ctx context.Context, e *format.Entry, visit func(f
 
 // keep makes an entry that stays like one that has just been created.
 func (r *restorer) keep(onDisk *format.Entry) error {
-	if onDisk.Is(format.TypeWhiteout) || onDisk.Inode.LacksOrigin {
+	if isOnlyAName(onDisk) || onDisk.Inode.LacksOrigin {
 		return nil
 	}
 	if onDisk.IsDir() { // its new entries would inherit a default ACL
@@ -142,64 +206,4 @@ func (r *restorer) keep(onDisk *format.Entry) error {
 		return nil
 	}
 	return err
-}
-
-// CheckRestore reads all chunks that [Restore] would read for the tree to, and those that it needs to return to present,
-// which is the content of the directory. So its caller can find damage before it changes anything, and removes no file
-// that is intact only on the disk. It changes nothing, and ignores o.OnDamage.
-//
-// Errors: ErrDamaged, and those of the chunks and the disk.
-func CheckRestore(ctx context.Context, present pack.Digest, to layer.Tree, s Stack, o RestoreOptions) error {
-	o.OnDamage = nil
-	tree, err := format.Open(ctx, to)
-	if err != nil {
-		return err
-	}
-	undo, err := format.Open(ctx, layer.Tree{Chunks: to.Chunks, Root: present})
-	if err != nil {
-		return err
-	}
-	r := &restorer{RestoreOptions: o, stack: s, tree: tree, owner: format.NewOwnerMap(tree.Header, o.Owner)}
-	needed := table.NewDense[format.Extent](s.Tables)
-	var count uint64
-	err = pack.Prefetch(ctx, to.Chunks, func(want func(pack.Digest)) error {
-		return r.eachChanging(ctx, undo, func(e *format.Entry) error {
-			return r.eachExtent(ctx, e, func(x format.Extent) {
-				want(x.Digest)
-				needed.Set(count, x)
-				count++
-			})
-		})
-	})
-	var buf []byte
-	for i := uint64(0); i < count && err == nil; i++ {
-		buf, err = tree.ReadExtent(ctx, needed.Get(i), buf)
-	}
-	return err
-}
-
-// eachChanging visits the entries of the tree that a restore would create, and those of present that it would remove. It
-// reads all listings of both.
-func (r *restorer) eachChanging(ctx context.Context, present *format.Reader, visit format.Sink) error {
-	saved := present.Entries(ctx)
-	skipUntil := func(key string) {
-		for saved.Peek() != nil && saved.Peek().Key < key {
-			saved.Pop()
-		}
-	}
-	err := r.compare(ctx, differences{
-		equal:   func(*format.Entry) error { return nil },
-		missing: visit,
-		extra: func(onDisk *format.Entry) error {
-			if skipUntil(onDisk.Key); !saved.NextIs(onDisk.Key) {
-				return saved.Err
-			}
-			return visit(saved.Pop())
-		},
-	})
-	if err != nil {
-		return err
-	}
-	skipUntil(format.Nowhere)
-	return saved.Err
 }

@@ -38,6 +38,10 @@ func (r *restorer) createMissing(ctx context.Context) (err error) {
 	if err := r.space.add(format.DiskUsage(top)); err != nil {
 		return err
 	}
+	r.noteChange(top)
+	if err := r.passOverSkipped(entries, top); err != nil {
+		return err
+	}
 	if err := r.addAll(ctx, entries); err != nil {
 		return err
 	}
@@ -60,11 +64,23 @@ func (r *restorer) addAll(ctx context.Context, entries *format.Stream) (err erro
 		defer func() { err = r.files.wait(ctx, err) }()
 	}
 	return entries.Each(func(e *format.Entry) error {
-		if r.kept.Has(pack.Sum([]byte(e.Key))) {
-			e.Change = format.Unchanged
+		if err := r.passOverSkipped(entries, e); err != nil {
+			return err
 		}
 		return r.add(ctx, e)
 	})
+}
+
+// passOverSkipped sets the change of the latest of entries. If that is a skipped directory, it only counts what is in it.
+func (r *restorer) passOverSkipped(entries *format.Stream, e *format.Entry) error {
+	kept := r.keptAs(e)
+	e.Change = min(kept.change, format.Unchanged)
+	if kept.change != format.Skipped {
+		return nil
+	}
+	entries.Skip(e.Key)
+	r.addProgress(kept.bytes)
+	return r.space.add(kept.diskBytes)
 }
 
 // restorer creates each entry by its name, exclusively, in a directory that it has opened without following a
@@ -74,8 +90,12 @@ type restorer struct {
 	stack Stack
 	tree  *format.Reader
 	owner format.OwnerMap
-	// kept has the digests of the keys of the entries that the directory has already.
-	kept  *table.Map[pack.Digest, struct{}]
+	index *index // may be nil
+	// isUnchanged is nil if the restore visits every entry.
+	isUnchanged isUnchangedFunc
+	links       changingLinks
+	// kept has the entries that the directory has already, by the digests of their keys.
+	kept  *table.Map[pack.Digest, keptEntry]
 	files fileWriters
 	// hasLeftOut is true once OnDamage has been called.
 	hasLeftOut bool
@@ -152,6 +172,9 @@ func (r *restorer) addEntry(ctx context.Context, parent restoredDir, e *format.E
 		return err
 	}
 	r.localize(e)
+	if e.IsDir() || e.Change != format.Unchanged {
+		r.noteChange(e)
+	}
 	switch {
 	case e.IsDir():
 		err = r.addDir(parent.fd, e)
@@ -211,7 +234,7 @@ func (r *restorer) addFile(ctx context.Context, dir int, e *format.Entry) error 
 
 // stage gives a file with hard links one more name, from which the others are linked.
 func (r *restorer) stage(dir int, e *format.Entry) error {
-	if e.Link == 0 {
+	if e.Link == 0 || !r.links.changes(uint32(e.Link)) {
 		return nil
 	}
 	return unix.Linkat(dir, e.Name(), r.staging, stagedName(e), 0)

@@ -55,17 +55,18 @@ type SaveOptions struct {
 //
 // Errors: those of package fsfreeze and of to.
 func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (layer.Result, error) {
-	sv := &saver{SaveOptions: o, sink: to, stack: s, limits: nodeLimitsOf(s)}
-	sv.space.reserve = sv.reserve
-	sv.index = openIndex(o.IndexDir, o.Parent, s.Tables)
-	defer sv.index.close()
-	if needsEstimate := !o.ExpectsFewChanges || sv.index == nil; needsEstimate {
-		if err := sv.measure(ctx); err != nil || sv.Changes == 0 {
-			return layer.Result{}, err
-		}
+	previous := openIndex(o.IndexDir, o.Parent, s.Tables)
+	defer previous.close()
+	if lossy, canTell := to.(pack.LossReporter); !canTell || lossy.MayHaveLosses() {
+		s = s.Walking() // which looks for the content of each file
 	}
-	result, err := sv.save(ctx)
-	result.Paused = sv.paused
+	var paused time.Duration
+	result, err := orWalking(s, func(s Stack) (layer.Result, error) {
+		sv := &saver{SaveOptions: o, sink: to, stack: s, index: previous, limits: nodeLimitsOf(s)}
+		defer func() { paused += sv.paused }()
+		return sv.save(ctx)
+	})
+	result.Paused = paused
 	return result, err
 }
 
@@ -87,19 +88,25 @@ type saver struct {
 	hasFoundChanges bool
 }
 
-func (s *saver) newComparison() *comparison {
-	return &comparison{upper: newUpper(s.stack), index: s.index, chunks: s.sink}
+func (s *saver) newComparison(ctx context.Context) *comparison {
+	return &comparison{upper: newUpper(s.stack), index: s.index, chunks: s.sink, isUnchanged: s.stack.scan(ctx, s.index)}
 }
 
 // measure completes s.Changes.
 func (s *saver) measure(ctx context.Context) (err error) {
 	if s.Changes == 0 {
-		s.Changes, err = s.newComparison().measure(ctx)
+		s.Changes, err = measure(ctx, s.stack, s.index, s.sink)
 	}
 	return err
 }
 
 func (s *saver) save(ctx context.Context) (layer.Result, error) {
+	s.space.reserve = s.reserve
+	if needsEstimate := !s.ExpectsFewChanges || s.index == nil; needsEstimate {
+		if err := s.measure(ctx); err != nil || s.Changes == 0 {
+			return layer.Result{}, err
+		}
+	}
 	capture := func(next format.Sink) error { return s.captureLive(ctx, next) }
 	if s.Freeze == nil {
 		capture = func(next format.Sink) error { return s.captureReadOnly(ctx, next) }
@@ -108,6 +115,7 @@ func (s *saver) save(ctx context.Context) (layer.Result, error) {
 	tree := format.NewWriter(s.sink, s.Header, s.stack.Tables)
 	nextIndex := newIndexWriter(s.IndexDir, s.limits.index, &s.space)
 	defer nextIndex.close()
+	b := newBuilder(tree, nextIndex, s.index)
 	err := capture(func(e *format.Entry) error {
 		if err := s.complete(ctx, below, e); err != nil {
 			return err
@@ -115,8 +123,7 @@ func (s *saver) save(ctx context.Context) (layer.Result, error) {
 		if err := below.annotateLink(ctx, e); err != nil {
 			return err
 		}
-		nextIndex.add(e)
-		return tree.Add(ctx, format.ResolveAbsent(e))
+		return b.add(ctx, e)
 	})
 	if err != nil || !s.hasFoundChanges {
 		return layer.Result{}, err
@@ -155,7 +162,7 @@ func (s *saver) captureReadOnly(ctx context.Context, next format.Sink) error {
 func (s *saver) walkStill(ctx context.Context, visit func(upper *directory, e *format.Entry) error) error {
 	// Otherwise a file could change again without getting another ctime.
 	defer awaitTick(time.Now())
-	c := s.newComparison()
+	c := s.newComparison(ctx)
 	c.upper.omitted = s.Omitted
 	err := c.run(ctx, func(e *format.Entry) error { return visit(c.upper, e) })
 	s.repairsParent = s.repairsParent || c.isStoreIncomplete

@@ -56,7 +56,8 @@ func (s *spool) add(ctx context.Context, e *format.Entry) error {
 }
 
 func (s *spool) write(e *format.Entry) error {
-	s.scratch = appendRecord(s.scratch[:0], e)
+	s.scratch = format.AppendNumbers(s.scratch[:0], uint64(e.Change), e.Inode.Number, uint64(e.Inode.Ctime), uint64(e.Indexed.Offset))
+	s.scratch = appendRecord(s.scratch, e)
 	if err := s.file.append(s.scratch); err != nil {
 		return err
 	}
@@ -89,7 +90,7 @@ func (s *spool) writeChunk(x format.Extent, data []byte) error {
 func (s *spool) drain(ctx context.Context) error {
 	defer s.reset()
 	r := newReader(s.file, s.size)
-	entries := &format.Stream{Read: r.record}
+	entries := &format.Stream{Read: r.spooledRecord}
 	return entries.Each(func(e *format.Entry) error {
 		if err := context.Cause(ctx); err != nil {
 			return err
@@ -97,6 +98,20 @@ func (s *spool) drain(ctx context.Context) error {
 		e.Chunks = func(visit format.VisitChunk) error { return s.readChunks(r, visit) }
 		return s.next(e)
 	})
+}
+
+// spooledRecord returns the next entry of a spool, or nil after the last.
+func (r *reader) spooledRecord() (*format.Entry, error) {
+	if r.offset() == r.size {
+		return nil, r.err
+	}
+	change := format.Change(r.number())
+	inode := uint64(r.number())
+	ctime := r.number()
+	offset := r.number()
+	e := r.record()
+	e.Change, e.Inode.Number, e.Inode.Ctime, e.Indexed.Offset = change, inode, ctime, offset
+	return e, r.err
 }
 
 func (s *spool) readChunks(r *reader, visit format.VisitChunk) error {

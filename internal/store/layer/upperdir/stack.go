@@ -5,6 +5,7 @@ package upperdir
 import (
 	"cmp"
 	"context"
+	"io"
 
 	"golang.org/x/sync/semaphore"
 
@@ -22,6 +23,11 @@ type Stack struct {
 	// Base is an empty directory for the kind empty. It must be nil if any lower layer is not available. A
 	// save is complete all the same, but view.Export then reports some of its additions as replacements.
 	Base *beneath.Dir
+	// Device, unless it is nil, is the block device of Upper's filesystem, as ext4.ScanInodes needs it. Calls then list
+	// only the directories that have changed since the index, and those that lead to them.
+	Device io.ReaderAt
+	// IsSealed has that effect without a device. It is true if nothing but [Restore] ever changes Upper.
+	IsSealed bool
 	// Oversize is by how many bytes the filesystem of Upper exceeds the size of its copy. A save takes that much less of
 	// the node's disk.
 	Oversize int64

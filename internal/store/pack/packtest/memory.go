@@ -14,8 +14,9 @@ import (
 
 // Memory implements pack.Source and pack.Sink. The zero value is empty.
 type Memory struct {
-	mu     sync.Mutex // guards chunks
-	chunks map[pack.Digest][]byte
+	mu        sync.Mutex // guards the fields below
+	chunks    map[pack.Digest][]byte
+	hasLosses bool
 }
 
 var (
@@ -45,6 +46,13 @@ func (m *Memory) Has(d pack.Digest) bool {
 	return exists
 }
 
+// MayHaveLosses implements pack.LossReporter.
+func (m *Memory) MayHaveLosses() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.hasLosses
+}
+
 // Put implements pack.Sink.
 func (m *Memory) Put(ctx context.Context, data []byte) (pack.Digest, error) {
 	if err := context.Cause(ctx); err != nil {
@@ -70,6 +78,7 @@ func (m *Memory) Delete(d pack.Digest) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.chunks, d)
+	m.hasLosses = true
 }
 
 // Digests returns the digests of all chunks, sorted.
@@ -93,5 +102,5 @@ func (m *Memory) Bytes() (total int64) {
 func (m *Memory) Clone() *Memory {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &Memory{chunks: maps.Clone(m.chunks)}
+	return &Memory{chunks: maps.Clone(m.chunks), hasLosses: m.hasLosses}
 }

@@ -76,9 +76,10 @@ type Entry struct {
 	// from a directory, it is valid until its stream is read again.
 	Content func(visit VisitData) error
 	// Chunks replaces Content for a file that a freeze has captured.
-	Chunks func(visit VisitChunk) error
-	Inode  Inode // the zero value unless the entry was read from a directory
-	Loss   *Loss // set for TypeLost
+	Chunks  func(visit VisitChunk) error
+	Inode   Inode // the zero value unless the entry was read from a directory
+	Indexed Indexed
+	Loss    *Loss // set for TypeLost
 }
 
 // Change is how an entry of the upper directory differs from the index, or that of a tree from another tree.
@@ -90,7 +91,15 @@ const (
 	// Moved is a file that has not changed, but whose directory was renamed.
 	Moved
 	Unchanged
+	// Skipped is a directory that is unchanged with all beneath it. Its stream omits those entries.
+	Skipped
 )
+
+// Indexed is what the index of an upper directory knows of an entry that is as recorded there.
+type Indexed struct {
+	Offset int64  // in the index
+	Link   uint32 // in the index's tree
+}
 
 // VisitChunk receives a chunk of a file: its data, or nil if x has its digest. It must neither change nor keep data.
 type VisitChunk func(x Extent, data []byte) error

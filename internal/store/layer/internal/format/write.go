@@ -15,11 +15,15 @@ import (
 // Writer stores the entries of one layer. Equal layers get equal trees, on any node. Its memory is a node or two
 // for each open directory, and some bytes for each file with several names or large extended attributes.
 type Writer struct {
-	sink    pack.Sink
-	header  Header
-	dirs    Parents[*writtenDir]
-	root    *item // once it is complete
-	lastKey string
+	// OnLeave, unless it is nil, is called for each directory after its last entry, and before the next entry is added.
+	OnLeave func(key string, s Subtree)
+
+	placement Placement
+	sink      pack.Sink
+	header    Header
+	dirs      Parents[*writtenDir]
+	root      *item // once it is complete
+	lastKey   string
 	// links holds the link number in the tree for each of the caller's, and usedLinks is the set of the former.
 	links     *table.Map[uint64, uint32]
 	usedLinks *table.Map[uint32, struct{}]
@@ -33,6 +37,7 @@ type writtenDir struct {
 	parent   *writtenDir // nil for the root
 	list     listWriter
 	previous neighbor
+	before   Header // the totals without its entries
 }
 
 // NewWriter ignores the totals of h.
@@ -50,11 +55,9 @@ func NewWriter(to pack.Sink, h Header, tables table.Space) *Writer {
 // Add adds the next entry in the order of keys, starting with the root. A file's data is e.Stored. It skips
 // TypeRemoved, and refuses what a reader would.
 func (w *Writer) Add(ctx context.Context, e *Entry) error {
-	if e.Is(TypeRemoved) {
-		return nil
-	}
+	w.placement = Placement{IsReusable: true}
 	parent, err := w.dirs.LeaveUntil(e.Key, func(d *writtenDir) error { return w.leave(ctx, d) })
-	if err != nil {
+	if err != nil || e.Is(TypeRemoved) {
 		return err
 	}
 	if !w.mayFollow(e, parent) || !valid(e) {
@@ -76,7 +79,7 @@ func (w *Writer) Add(ctx context.Context, e *Entry) error {
 	if !e.IsDir() {
 		return parent.add(ctx, it)
 	}
-	d := &writtenDir{item: it, parent: parent, list: listWriter{sink: w.sink, kind: kindEntries, full: fullNode}}
+	d := &writtenDir{item: it, parent: parent, before: w.header, list: listWriter{sink: w.sink, kind: kindEntries, full: fullNode}}
 	if len(w.dirs.keys) > heldLevels { // a path can have 2,000 directories, and each holds its nodes
 		d.list.full = minNode
 	}
@@ -103,9 +106,14 @@ func (d *writtenDir) add(ctx context.Context, it *item) error {
 }
 
 func (w *Writer) leave(ctx context.Context, d *writtenDir) (err error) {
-	d.item.Stored, err = d.list.finish(ctx)
-	if err != nil {
-		return err
+	if isReused := d.item.Stored.Form != FormNone; !isReused {
+		if d.item.Stored, err = d.list.finish(ctx); err != nil {
+			return err
+		}
+	}
+	if w.OnLeave != nil {
+		now, before := &w.header, &d.before
+		w.OnLeave(d.item.Key, Subtree{d.item.Stored, now.Entries - before.Entries, now.Bytes - before.Bytes, now.DiskBytes - before.DiskBytes})
 	}
 	if d.parent == nil {
 		w.root = d.item
@@ -127,16 +135,21 @@ func (w *Writer) numberLink(it *item) error {
 	if !isKnown {
 		seed := AppendNumbers(nil, uint64(it.Mode), uint64(it.Seconds), uint64(it.Nanos))
 		seed = appendBody(seed, &it.Entry)
-		for isUsed := true; isUsed || number == 0; {
+		for try, isUsed := 1, true; isUsed || number == 0; try++ {
 			sum := sha256.Sum256(seed)
 			number = binary.LittleEndian.Uint32(sum[:])
 			isUsed = w.usedLinks.Has(number)
+			if try == 1 {
+				w.placement.Link.FirstTry = number
+			}
+			w.placement.IsReusable = try <= 2
 			seed = append(sum[:], it.Key...) // so that many equal files do not all try the same numbers
 		}
 		w.links.Set(it.Link, number)
 		w.usedLinks.Set(number, struct{}{})
 	}
 	it.Link = uint64(number)
+	w.placement.Link.Number = number
 	return nil
 }
 
@@ -154,6 +167,7 @@ func (w *Writer) shareXattrs(ctx context.Context, it *item) error {
 	if kept == len(it.Xattrs) {
 		return nil
 	}
+	w.placement.IsReusable = false
 	chunkAfter := func(kept int) []byte { return AppendXattrs(append([]byte(magic), kindXattrs), it.Xattrs[kept:]) }
 	for candidate := range countFitting(it.Xattrs, 2*inInode) + 1 {
 		digest := pack.Sum(chunkAfter(candidate))
