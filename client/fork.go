@@ -154,6 +154,8 @@ func (c *Workspaces) undoFork(ctx context.Context, desired *v1alpha1.MountBindin
 		return nil
 	case w.Status.Writer != "" || w.Status.Target != "": // a checkpoint proves nothing, because a fork of a fork starts with one
 		return errors.New("a Pod has used it, so it is kept")
+	case !w.Spec.IsTemporary(): // it may have adopted the retained files of a fork with its name
+		return storedObject{w, c.api, workspacesResource}.deleteAndRetain(ctx)
 	}
 	return c.purge(ctx, w)
 }

@@ -191,20 +191,19 @@ def test_only_a_server_that_keeps_using_a_groups_mount_is_stopped() -> None:
         pod = {"metadata": {"annotations": {"example.org/node-mount-gateway-ready": status}}}
         fields: dict[str, Any] = {"name": target, "namespace": "hub", "pod_name": "pod", "pending": None}
         fields |= {"pod_reflector": SimpleNamespace(pods={"hub/pod": pod}), "user": SimpleNamespace(stop=stop)}
-        return type("Spawner", (), fields)()
+        return type("Spawner", (), fields | {"stop": lambda _: asyncio.sleep(0)})()
 
     async def run(grace_seconds: float) -> None:
         hub = SimpleNamespace(log=logging.getLogger(), proxy=SimpleNamespace(delete_user=lambda *_: asyncio.sleep(0)))
-        member = Server("hub", "pod", "uid", "ada", [m.to_dict() for m in folders.mounts_of("a")])
-        spawners = [*map(spawner, ["groups/a", "groups/b", "data", "own"]), spawner("groups/c", "MOUNT_FAILED")]
+        spawners = [*map(spawner, ["groups/b", "data", "own"]), spawner("groups/c", "MOUNT_FAILED")]
         held_servers = HeldServers(hub, grace_seconds)
-        held_servers.reconcile({s: folders._held(s, member) for s in spawners})
+        held_servers.reconcile({s: folders._held(s) for s in spawners})
         await asyncio.gather(*held_servers._stops)
 
     asyncio.run(run(3600))
     assert not stopped
     asyncio.run(run(0))
-    assert stopped == ["groups/b", "data"]
+    assert sorted(stopped) == ["data", "groups/b"]
 
 
 @pytest.mark.parametrize("is_renamed", [False, True])

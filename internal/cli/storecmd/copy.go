@@ -89,6 +89,9 @@ func (c *copyRun) prepare(ctx context.Context, from, to location) (selected []ba
 	if selected, err = c.selection.require(ctx, selectedIn); err != nil {
 		return nil, err
 	}
+	if c.selection.name != "" && !c.repair {
+		selected = backup.WithForks(ctx, c.source, selected)
+	}
 	return selected, c.prepareTarget(ctx, from, to)
 }
 

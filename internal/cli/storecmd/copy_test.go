@@ -2,6 +2,7 @@ package storecmd
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -31,7 +32,7 @@ func TestAFullBackupIsNotTakenForTheSharedVolume(t *testing.T) {
 	}
 }
 
-func TestAPersistentForkIsCopiedWithItsParentUntilItIsPurged(t *testing.T) {
+func TestAPersistentForkIsCopiedWithItsParent(t *testing.T) {
 	must := func(_ any, err error) {
 		t.Helper()
 		if err != nil {
@@ -62,8 +63,7 @@ func TestAPersistentForkIsCopiedWithItsParentUntilItIsPurged(t *testing.T) {
 	update(parent, func(r *records.Record) { r.Pins = head.Pins })
 	copyAndCheck(fork)
 	must(fork.In(c.target).Head(ctx))
-
-	update(fork, func(r *records.Record) { *r = r.Tombstone() })
-	update(parent, func(r *records.Record) { r.RemoveFork(fork.ID) })
-	copyAndCheck(parent, fork)
+	if all := backup.WithForks(ctx, c.source, []backup.Directory{parent}); !slices.Contains(all, fork) {
+		t.Errorf("selecting the parent copies %v", all)
+	}
 }

@@ -80,11 +80,6 @@ type copier struct {
 
 func (c *copier) try(ctx context.Context) error {
 	next, err := c.readSource(ctx)
-	if next.Purged && next.IsFork() {
-		if err := purgeFork(ctx, c.target, next); err != nil {
-			return err
-		}
-	}
 	if err != nil {
 		return err
 	}

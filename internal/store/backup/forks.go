@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
+	"maps"
+	"slices"
 
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -44,19 +45,17 @@ func CopyParent(ctx context.Context, source, target storage.Storage, fork Direct
 	return result, copyErr
 }
 
-// purgeFork deletes the target's copy of a fork that the source has purged. The next copy of the parent ends the pin, so
-// the fork could not be read any more.
-func purgeFork(ctx context.Context, target records.Series, tombstone records.File) error {
-	old, err := target.HighestFile(ctx)
-	switch {
-	case errors.Is(err, fs.ErrNotExist), old.Number > tombstone.Number:
-		return nil
-	case err != nil:
-		return fmt.Errorf("reading the target: %w", err)
-	case !old.Equal(tombstone): // so that an interruption leaves no record without its packs
-		if err := target.Install(ctx, tombstone); err != nil {
-			return err
+// WithForks adds the forks of each directory. A parent that is restored alone would end their pins, and with them the
+// forks' files.
+func WithForks(ctx context.Context, source storage.Storage, selected []Directory) []Directory {
+	all := slices.Clone(selected)
+	for _, d := range selected {
+		head, _ := d.In(source).Head(ctx) // its copy reports an error
+		for _, id := range slices.Sorted(maps.Keys(head.Forks())) {
+			if fork := (Directory{Namespace: d.Namespace, ID: id}); !slices.Contains(all, fork) {
+				all = append(all, fork)
+			}
 		}
 	}
-	return target.Delete(ctx)
+	return all
 }

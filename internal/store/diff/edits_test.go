@@ -67,6 +67,9 @@ func TestProtectedEdits(t *testing.T) {
 	}{
 		{diff.Protection{}, server, "", serverPaths},
 		{diff.Protection{}, server + "put node_modules/z/index.js", "node_modules/", serverPaths},
+		{diff.Protection{}, "put data/db/000003.log", "data/", "data/"},
+		{diff.Protection{}, "put data/target/labels.csv", "data/", "data/"},
+		{diff.Protection{}, "put data/.chat_history", "data/", "data/"},
 		{diff.Protection{}, "put .env app/build/.env", ".env app/build/.env", ".env app/build/.env"},
 		{diff.Protection{}, "put data/a.log data/b/c.db data/d/e", "data/", "data/"},
 		{diff.Protection{OverwritesIgnored: true}, "put .env data/db notes", "notes", ".env data/"},

@@ -2,6 +2,7 @@ package diff
 
 import (
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -10,9 +11,10 @@ import (
 // them, and a test compares the two.
 const (
 	// LogsAndCaches are never a user's work.
-	LogsAndCaches = "*.log *.log.[0-9]* *.pid *.pyc *.tsbuildinfo .*_history nohup.out next-env.d.ts .coverage .eslintcache " +
-		"__pycache__ .*_cache .cache .npm .gradle .angular .astro .next .nuxt .parcel-cache .svelte-kit .turbo .vite .vite-temp"
-	// BuildOutput may be source code, unless Git ignores it.
+	LogsAndCaches = "*.log *.log.[0-9]* *.pid *.pyc *.tsbuildinfo nohup.out next-env.d.ts .coverage .eslintcache " +
+		"__pycache__ .*_cache .cache .npm .gradle .angular .astro .next .nuxt .parcel-cache .svelte-kit .turbo .vite .vite-temp " +
+		".bash_history .zsh_history .ash_history .python_history .node_repl_history"
+	// BuildOutput names directories. They may have source code or data, unless a rule of Git ignores that very directory.
 	BuildOutput = "build coverage dist target"
 	// ScratchDirs are the directories of a root filesystem that nearly every command changes.
 	ScratchDirs = "run/ tmp/ var/cache/ var/log/ var/run/ var/tmp/"
@@ -39,19 +41,27 @@ func (p Protection) protects(name string) bool {
 	rest, isInDir := strings.CutPrefix(name, dir)
 	isScratch := dir == "" && slices.ContainsFunc(strings.Fields(ScratchDirs), func(scratch string) bool { return strings.HasPrefix(name, scratch) })
 	// The image is not in the store, so neither are its ignore rules.
-	return isInDir && !isScratch && !hasMatch(rest, LogsAndCaches)
+	return isInDir && !isScratch && !isLogOrCache(rest)
 }
 
 // protectsIgnored reports whether a path is protected whose topmost ignored part is top.
 func (p Protection) protectsIgnored(top, name string) bool {
 	ignoredPart := path.Base(top) + "/" + strings.TrimPrefix(name, top)
-	isDisposable := hasMatch(ignoredPart, LogsAndCaches) || hasMatch(ignoredPart, BuildOutput)
+	isBuildOutput := strings.HasSuffix(top, "/") && hasMatch(path.Base(top), BuildOutput)
+	isDisposable := isBuildOutput || isLogOrCache(ignoredPart)
 	return !p.OverwritesIgnored && !isDisposable && p.protects(name)
 }
 
 // workingDirPrefix returns what the paths in WorkingDir start with.
 func (p Protection) workingDirPrefix() string {
 	return strings.TrimLeft(path.Join("/", p.WorkingDir)+"/", "/")
+}
+
+// writeAheadLog matches the file in which LevelDB and RocksDB keep their latest writes.
+var writeAheadLog = regexp.MustCompile(`(^|/)\d{6,}\.log/?$`)
+
+func isLogOrCache(name string) bool {
+	return hasMatch(writeAheadLog.ReplaceAllString(name, ""), LogsAndCaches)
 }
 
 // hasMatch reports whether any component of a path matches one of the patterns.

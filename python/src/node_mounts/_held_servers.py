@@ -44,6 +44,7 @@ class HeldServers:
 
     async def _stop(self, spawner: Any) -> None:
         try:
+            await spawner.stop()  # first, because the hub would forget the server even if its Pod stays
             await spawner.user.stop(spawner.name)
             await self._hub.proxy.delete_user(spawner.user, spawner.name)
         except Exception:

@@ -46,8 +46,10 @@ class PlacedEntry:
         try:
             recorded: Digests = json.loads((await self._session.read(self._digest_file)).read())
         except WorkspaceReadNotFoundError:  # the path was in use before the entry came
-            await self._store(desired)
-            return
+            is_local = isinstance(self._entry, LOCAL_ENTRIES)
+            differing = [name for name in desired if is_local and not await self._is_one_of(name, desired[name])]
+            recorded = desired | dict.fromkeys(differing, "")
+            await self._store(recorded)
         if recorded == desired:
             return
         if not isinstance(self._entry, LOCAL_ENTRIES):
@@ -56,11 +58,11 @@ class PlacedEntry:
         changed = [name for name in sorted(recorded | desired) if recorded.get(name) != desired.get(name)]
         edited = [name for name in changed if not await self._is_one_of(name, recorded.get(name), desired.get(name))]
         outdated = {self._path / name: name in desired for name in changed if name not in edited}
-        await self._apply_only(outdated)
         for path in (path for path, is_desired in outdated.items() if not is_desired):
             await self._session.rm(path, recursive=True)
+        await self._apply_only(outdated)
         for name in edited:
-            warn(f"{self._path / name} keeps its edits, although its entry has changed. Delete it to update it.")
+            warn(f"{self._path / name} may have edits, so its entry does not replace it. Delete it to update it.")
         # An edited file keeps its old digest, so it is updated once it is deleted or restored.
         await self._store(desired | {name: recorded.get(name, "") for name in edited})
 

@@ -40,6 +40,8 @@ LIFETIME = 3600
 RENEW_INTERVAL = 60
 # How many seconds a call may wait for the API server, or for progress of an upload.
 TIMEOUT = 300
+# The root counts as full if less than this share of it is free.
+FULL_BELOW = 0.01
 # The node agent writes the image's configuration here (internal/contract/rootfs).
 IMAGE_CONFIG = "/.node-mounts/root/.node-mounts/image.json"
 # A file in the trial's directory. A verifier that runs in a sandbox of its own must find it too.
@@ -87,6 +89,7 @@ class Environment(BaseEnvironment):
         self._tasks: set[asyncio.Task[Any]] = set()
         self._pod: Json = {}  # as it was at the start
         self._shell = "sh"
+        self._free_at_start = 1.0
         self._is_verifying = False  # from the upload of the tests to the download of their results
 
     @staticmethod
@@ -171,6 +174,7 @@ class Environment(BaseEnvironment):
                 await self._upload_environment_dir_after_start()
             finally:
                 await self._check_space()
+            self._free_at_start = await self._free_share()
 
     async def stop(self, delete: bool) -> None:
         """Terminates the sandbox, even if `delete` is false, because the root cannot outlive the sandbox."""
@@ -245,9 +249,14 @@ class Environment(BaseEnvironment):
             raise RuntimeError(f"`{script}` has failed: {_text(stderr)}")
         return _text(stdout)
 
+    async def _free_share(self) -> float:
+        """Returns how much of the root's blocks or inodes is free, whichever is less."""
+        usage = await self._as_root("stat -f -c '%a %b %d %c' /")
+        free_blocks, blocks, free_inodes, inodes = map(int, usage.split())
+        return min(free_blocks / blocks, free_inodes / inodes if inodes else 1)
+
     async def _is_full(self) -> bool:
-        free_blocks, blocks, free_inodes = map(int, (await self._as_root("stat -f -c '%a %b %d' /")).split())
-        return free_blocks < blocks / 100 or free_inodes == 0
+        return await self._free_share() < FULL_BELOW
 
     async def _check_space(self) -> None:
         """Ends the trial with an error if the root is full. Call it only where the agent is not to blame."""
@@ -304,16 +313,25 @@ class Environment(BaseEnvironment):
 
     async def _upload_tests(self, script: str, archive: BinaryIO) -> None:
         """Gives the reward 0 if the agent has left no room to verify. Harbor would leave an error out of the mean."""
+        has_agent_used_most = await self._free_share() < self._free_at_start / 2
         try:
             await self._as_root(script, archive)
         except RuntimeError:
             if not await self._is_full():
                 raise
-        self._is_verifying = not await self._is_full()
+        self._is_verifying = not (has_agent_used_most and await self._is_full())
         if not self._is_verifying:
             self.logger.warning("The agent has filled the sandbox's root, so the trial gets the reward 0.")
             await self._as_root(f"rm -rf {EnvironmentPaths.tests_dir}")  # incomplete tests must not give a reward
             self.trial_paths.reward_text_path.write_text("0")
+
+    async def download_dir_filtered(self, *, source_dir: str, target_dir: Path | str, **filters: Any) -> None:
+        """Copies the selected files of a directory. From a full root it copies all, which needs no space there."""
+        self._is_verifying = False
+        if await self._is_full():
+            await self.download_dir(source_dir, target_dir)
+        else:
+            await super().download_dir_filtered(source_dir=source_dir, target_dir=target_dir, **filters)
 
     async def download_file(self, source_path: str, target_path: Path | str) -> None:
         """Copies a file from the sandbox to a local path."""

@@ -160,7 +160,7 @@ class GroupFolders:
                 continue
             try:
                 by_spawner = await self._servers(hub)
-                held_servers.reconcile({s: self._held(s, server) for s, server in by_spawner.items() if server.uid})
+                held_servers.reconcile({s: self._held(s) for s, server in by_spawner.items() if server.uid})
                 servers = list(by_spawner.values())
                 if server_mounts is None:
                     if not servers:  # the first KubeSpawner configures the Kubernetes client
@@ -187,11 +187,10 @@ class GroupFolders:
                 await asyncio.sleep(0)  # the first access to a user's groups queries the database
         return servers
 
-    def _held(self, spawner: Any, server: Server) -> list[str]:
-        """Returns the targets of groups that the server's user has left, and that the server still uses."""
+    def _held(self, spawner: Any) -> list[str]:
+        """Returns the targets of groups at which a server still uses a mount that was revoked or made read-only."""
         further = {mount.target for mounts in self.mounts.values() for mount in mounts}
-        desired = {mount["target"] for mount in server.mounts}
-        revoked = [target for target in held_targets(_pod_metadata(spawner)) if target not in desired]
+        revoked = held_targets(_pod_metadata(spawner))
         return [target for target in revoked if target in further or target.startswith(f"{self.target}/")]
 
 

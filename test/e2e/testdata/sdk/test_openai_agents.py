@@ -130,7 +130,7 @@ def test_a_changed_entry_replaces_all_but_edited_files(replica, other, tmp_path)
 
     turn("v1", "kept", "removed")
     output(other, "echo mine >d/edited")
-    with pytest.warns(UserWarning, match="d/edited keeps its edits"):
+    with pytest.warns(UserWarning, match="d/edited may have edits"):
         [files] = turn("v2", "kept", "added")
     assert files.split() == ["d/copy/added:v2", "d/copy/kept:v2", "d/edited:mine", "d/file:v2"]
     output(other, "test -x d/copy/added && test -x d/copy/kept && rm d/edited")
@@ -147,7 +147,8 @@ def test_a_capability_overwrites_nothing_in_a_live_session(replica, other):
         async with await client.create() as session:
             return await run(SandboxAgent(name="coder", model=model, capabilities=[Shell(), skills]), None, session=session)
 
-    assert outputs(replica(work)) == ["first\nnewer"]
+    with pytest.warns(UserWarning, match="edited/SKILL.md may have edits"):
+        assert outputs(replica(work)) == ["first\nnewer"]
 
 
 def test_the_tools_work_and_the_end_of_a_run_ends_no_process(replica, other, ada):
