@@ -10,6 +10,7 @@ import pytest
 from agent import Agent
 from cluster import Cluster, until
 from jupyterhub import orm
+from jupyterhub.user import UserDict
 from traitlets.config import Config
 from transports import LosesResponse
 
@@ -213,12 +214,13 @@ def test_a_freed_name_is_refused_until_its_group_is_deleted(is_renamed: bool) ->
     old = orm.User(name="Ada@example.org")
     db.add_all([old, orm.User(name="bob")])
     db.commit()
-    new = SimpleNamespace(name=old.name, db=db)
+    users = UserDict(lambda: db, {})
+    new = SimpleNamespace(name=old.name, db=users[old].db)
     check_name(new)
     if is_renamed:
-        old.name = "lovelace"
+        users[old].name = "lovelace"
     else:
-        db.delete(old)
+        users.delete(old)
     db.commit()
 
     [group] = db.query(orm.Group)

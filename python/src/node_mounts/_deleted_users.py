@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from jupyterhub import orm
+from jupyterhub.user import User
 from sqlalchemy import event, inspect
 from sqlalchemy.orm import Session
 
@@ -38,7 +39,7 @@ def _add_marks(db: Session, *_: object) -> None:
 
 
 def _freed_names(db: Session) -> Iterator[str]:
-    yield from (user.name for user in db.deleted if isinstance(user, orm.User))
+    yield from (user.name for user in db.deleted if isinstance(user, orm.User | User))  # the hub deletes its wrapper
     for user in db.dirty:
         if isinstance(user, orm.User):
             yield from inspect(user).attrs.name.history.deleted
