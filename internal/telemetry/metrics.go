@@ -138,7 +138,7 @@ func Metrics() []Info {
 		{volumeFreeInodes, gauge, "Number of free inodes of a shared volume. Absent if the filesystem reports none.", []string{"volume"}},
 		{cowBudget, gauge, "Disk space that the node's writable copies may reserve: what they have, and what the disk can still give. Absent if copies are not enabled.", nil},
 		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked layers that they use.", nil},
-		{workspaceOperations, counter, "Total number of saves, restores, updates and resumes of workspaces, by success or failure. A restore fills a new disk image, an update changes the files of one, and a resume finds it current.", []string{"operation", "result"}},
+		{workspaceOperations, counter, "Total number of saves, restores, updates, resumes and checked scans of workspaces, by success or failure. A restore fills a new disk image, an update changes the files of one, and a resume finds it current. A scan fails if the last save of a mount finds changes that earlier saves would have missed, which is a bug.", []string{"operation", "result"}},
 		{workspaceOpens, counter, "Total number of mounts of workspaces with stored files, by what the node had of those: `copy`, `outdated_copy`, `packs` (of the workspace or its parent) or `nothing`.", []string{"found"}},
 		{workspaceDuration, histogram, "Time that the node takes for a successful `mount`, `save`, `release`, `rewind` or `promotion` of a workspace. A release includes the final save.", []string{"operation"}},
 		{workspacePhases, counter, "Total time of those operations, by phase.", []string{"operation", "phase"}},
@@ -361,7 +361,7 @@ func (r *Recorder) collect(emit emitFunc) {
 		emit(cowUsed, float64(u.Used))
 		emit(workspaceUnsaved, w.UnsavedSeconds)
 		emit(workspaceFinalSaves, float64(w.FinalSaves))
-		for operation, n := range map[string]nodeview.Results{"save": w.Saves, "restore": w.Restores, "update": w.Updates, "resume": w.Resumes} {
+		for operation, n := range map[string]nodeview.Results{"save": w.Saves, "restore": w.Restores, "update": w.Updates, "resume": w.Resumes, "scan": w.Scans} {
 			emit(workspaceOperations, float64(n.Successes), operation, "success")
 			emit(workspaceOperations, float64(n.Failures), operation, "failure")
 		}

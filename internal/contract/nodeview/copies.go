@@ -14,10 +14,10 @@ type CopyOnWrite struct {
 
 // Workspaces holds the metrics of a node's workspaces.
 type Workspaces struct {
-	Saves, Restores, Updates, Resumes Results
-	FinalSaves                        int
-	UnsavedSeconds                    float64
-	Found                             Found
+	Saves, Restores, Updates, Resumes, Scans Results
+	FinalSaves                               int
+	UnsavedSeconds                           float64
+	Found                                    Found
 }
 
 // Found counts the opens of workspaces that have stored files, by the best that the node had of those.

@@ -63,6 +63,48 @@ func TestAForkHasAllAttributesOfItsCheckpointAndStoresOnlyItsChanges(t *testing.
 	mustRead(origin, "w/own", "content")
 }
 
+func TestAForkUpdatesTheLayerOfAnEarlierTurnUnlessAProcessCanReadIt(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, parent, _ := savedParent(n, "package")
+	var previous fs.FileInfo
+	// turn forks the next checkpoint, and reports whether its layer has the file of the turn before.
+	turn := func(name string) (_ *agenttest.Pod, isUpdate bool) {
+		write(origin, "w/turn", name)
+		mustSave(origin, "w")
+		p := n.RunningPod(name)
+		mustMount(p, forkFrom(n, parent, "fork@"+name))
+		mustHaveTree(p, "w", describeTree(origin, "w"))
+		for _, dir := range unpackedPins(n) {
+			if content, _ := os.ReadFile(dir + "/tree/turn"); string(content) == name {
+				info, err := os.Stat(dir + "/tree/package")
+				must(t, err)
+				isUpdate, previous = os.SameFile(info, previous), info
+			}
+		}
+		return p, isUpdate
+	}
+	first, _ := turn("first")
+	suspend(first)
+	second, isUpdate := turn("second")
+	if !isUpdate || len(unpackedPins(n)) != 1 {
+		t.Errorf("the second turn has left the layers %q", unpackedPins(n))
+	}
+	third, isUpdate := turn("third")
+	if isUpdate {
+		t.Error("a layer in use was updated")
+	}
+	mustRead(second, "w/turn", "second")
+
+	leaked, err := os.OpenRoot(copyDir(third) + "/merged")
+	must(t, err)
+	defer leaked.Close()
+	suspend(third)
+	if _, isUpdate := turn("fourth"); isUpdate {
+		t.Error("the layer of a leaked mount was updated")
+	}
+}
+
 func TestOnlyAForkKeepsSetUIDBitsAndOnlyRootReachesThemOnTheNode(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)

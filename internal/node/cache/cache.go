@@ -12,6 +12,8 @@
 //	Root/ready/KEY/tree         the content of an entry
 //	Root/ready/KEY/entry.json   its size, and the boot in which it was published
 //	Root/ready/KEY/persisted    exists if the entry has been synced
+//	Root/ready/KEY/synced       exists if its fetch has synced the content
+//	Root/ready/KEY/notes        what a fetch needs to start from this entry
 package cache
 
 import (
@@ -38,6 +40,8 @@ const (
 	treeDir       = "tree"
 	recordFile    = "entry.json"
 	persistedFile = "persisted"
+	syncedFile    = "synced"
+	notesDir      = "notes"
 )
 
 // ErrClosed is returned by calls that Close interrupted, and by later ones.

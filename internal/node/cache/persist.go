@@ -11,9 +11,9 @@ import (
 )
 
 // Persist makes an entry survive a reboot and a power cut. It can still be evicted. The first call
-// for an entry syncs the whole filesystem, which can take long on a busy disk; concurrent calls wait
-// for it, and later ones return immediately. The error wraps fs.ErrNotExist if there is no such
-// entry.
+// for an entry syncs the whole filesystem, which can take long on a busy disk, unless the fetch has
+// called MarkSynced. Concurrent calls wait for it, and later ones return immediately. The error
+// wraps fs.ErrNotExist if there is no such entry.
 func (c *Cache) Persist(key string) error {
 	user := new(int) // unique to this call
 	defer c.unregister(user)
@@ -57,10 +57,10 @@ func (e *entry) persist(dir *os.Root) error {
 	}
 	defer self.Close()
 	// An existing marker proves that the content was synced, but not that the marker was: the agent
-	// may have been killed in between. One syncfs(2) is much faster than an fsync(2) of each file.
+	// may have been killed in between.
 	if _, err := dir.Lstat(persistedFile); err != nil {
-		if err := unix.Syncfs(int(self.Fd())); err != nil {
-			return os.NewSyscallError("syncfs", err)
+		if err := syncContent(dir, self); err != nil {
+			return err
 		}
 	}
 	marker, err := dir.OpenFile(persistedFile, os.O_CREATE|os.O_WRONLY, 0o600)
@@ -79,13 +79,26 @@ func (e *entry) persist(dir *os.Root) error {
 	return nil
 }
 
+// syncContent takes the directory of an entry in two forms. One syncfs(2) is much faster than an fsync(2) of each file.
+func syncContent(dir *os.Root, self *os.File) error {
+	if _, err := dir.Lstat(syncedFile); err != nil {
+		return os.NewSyscallError("syncfs", unix.Syncfs(int(self.Fd())))
+	}
+	for _, name := range []string{recordFile, ".", ".."} {
+		if err := syncPath(filepath.Join(dir.Name(), name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // hasMarker reports whether dir is a persisted entry.
 func hasMarker(dir string) bool {
 	_, err := os.Lstat(filepath.Join(dir, persistedFile))
 	return err == nil
 }
 
-func syncDir(path string) error {
+func syncPath(path string) error {
 	dir, err := os.Open(path)
 	if err != nil {
 		return err

@@ -54,6 +54,12 @@ func (f *Flight) Publish(key, tree string, bytes int64) error {
 	if err := os.Rename(tree, filepath.Join(staged, treeDir)); err != nil {
 		return err
 	}
+	for _, name := range []string{notesDir, syncedFile} {
+		err := os.Rename(filepath.Join(filepath.Dir(tree), name), filepath.Join(staged, name))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
 	garbage, err := f.insert(&entry{key: key, bytes: bytes, idleSince: c.config.Now()}, staged)
 	c.Discard(garbage)
 	return err

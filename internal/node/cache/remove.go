@@ -33,10 +33,8 @@ func (c *Cache) discard(ctx context.Context, dir string) {
 		// The rename out of ready/ must reach the disk before any deletion does. Otherwise a power
 		// cut could bring back a persisted entry without some of its files.
 		if hasMarker(dir) {
-			for _, parent := range []string{readyDir, jobsDir} {
-				if err := syncDir(c.path(parent)); err != nil {
-					return fmt.Errorf("syncing the removal of the entry: %w", err)
-				}
+			if err := c.syncRemoval(); err != nil {
+				return err
 			}
 		}
 		parent, err := beneath.OpenRoot(filepath.Dir(dir))
@@ -49,4 +47,14 @@ func (c *Cache) discard(ctx context.Context, dir string) {
 	if err != nil && ctx.Err() == nil {
 		c.config.Log.Error("failed to remove a directory from the cache", "dir", dir, "error", err)
 	}
+}
+
+// syncRemoval makes the renames out of ready/ durable.
+func (c *Cache) syncRemoval() error {
+	for _, parent := range []string{readyDir, jobsDir} {
+		if err := syncPath(c.path(parent)); err != nil {
+			return fmt.Errorf("syncing the removal of the entry: %w", err)
+		}
+	}
+	return nil
 }

@@ -23,8 +23,10 @@ import (
 // For an ordinary rewind, those are its target and head itself.
 //
 // For a promotion, it commits the chunks that the workspace lacks, and calls progress with their bytes. No checkpoint uses
-// them before [Writer.Rewind], so the caller must not save, prune or drop in between, or else must prepare again. Errors:
-// ErrNoCheckpoint if the fork is gone, layer.ErrTooLarge, pack.ErrDamaged, and those of [Writer.Save].
+// them before [Writer.Rewind], so the caller must not save, prune or drop in between, or else must prepare again. A
+// writer with a cache is a node, which must then read from the store all in which the result differs from its copy.
+//
+// Errors: ErrNoCheckpoint if the fork is gone, layer.ErrTooLarge, pack.ErrDamaged, and those of [Writer.Save].
 func (w Writer) PrepareRewind(
 	ctx context.Context, head records.Record, progress func(copied, total int64),
 ) (target records.Checkpoint, _ records.Record, err error) {
@@ -34,13 +36,17 @@ func (w Writer) PrepareRewind(
 	}
 	p := promotion{Writer: w, fork: head.Rewind.Fork, progress: progress}
 	head, err = p.store(ctx, head)
-	if err == nil {
+	if readsChangesItself := w.Series.Cache != nil && !mayHaveLosses(head); err == nil && !readsChangesItself {
 		err = p.checkComplete(ctx, head)
 	}
 	if err != nil {
 		return records.Checkpoint{}, records.Record{}, fmt.Errorf("promoting the fork %s: %w", p.fork.Name, err)
 	}
 	return p.result, head, nil
+}
+
+func mayHaveLosses(head records.Record) bool {
+	return Parent(head).IsZero() || slices.ContainsFunc(head.Packs, func(p pack.Pack) bool { return p.Damaged })
 }
 
 // promoteReleased carries out the pending promotion of an unmounted workspace.
@@ -69,12 +75,13 @@ type promotion struct {
 	// content is the layers that the workspace's new checkpoint replaces. If the workspace is a fork too, it has the pinned
 	// checkpoint beneath it already.
 	content layer.Content
+	pinned  records.Checkpoint // zero without content.Pinned
 	result  records.Checkpoint
 }
 
 // store commits the packs of p.result, and returns the new head.
 func (p *promotion) store(ctx context.Context, head records.Record) (records.Record, error) {
-	// These reads may use the node's cache, because checkComplete then looks for the result in the store.
+	// These reads may use the node's cache, because the result is then looked for in the store.
 	fork, err := OpenChanges(ctx, Ref{Series: p.Series.Sibling(p.fork.ID), Number: p.fork.Checkpoint, Digest: p.fork.Root, CacheUse: pack.Prefer})
 	if err != nil {
 		return records.Record{}, asForkError(err)
@@ -91,7 +98,7 @@ func (p *promotion) store(ctx context.Context, head records.Record) (records.Rec
 			return records.Record{}, err
 		}
 		defer pinned.Close()
-		p.content.Pinned = &pinned.Changes
+		p.content.Pinned, p.pinned = &pinned.Changes, pinned.Checkpoint
 	}
 	p.result = fork.Checkpoint.SameContent()
 	if err := p.measure(ctx); err != nil {
@@ -116,13 +123,21 @@ func (p *promotion) isRelated(head records.Record, parent records.Parent) bool {
 // enlarges an image by at least a quarter if a restore needs that.
 func (p *promotion) measure(ctx context.Context) error {
 	const smallestJournal = 4 << 20
+	inodes := p.Size / blockSize
+	inodeTables := p.Size / 16
+	metadata := inodeTables + min(smallestJournal, p.Size/4)
+	hasCountedInodes := p.result.UsedInodes > 0 && p.pinned.UsedInodes > 0
+	fitsWithBoth := p.pinned.DiskBytes+p.result.DiskBytes+metadata <= p.Size && p.pinned.UsedInodes+p.result.UsedInodes <= inodes
+	if hasCountedInodes && fitsWithBoth { // the next save corrects these sums
+		p.result.Used += p.pinned.Used
+		p.result.UsedInodes += p.pinned.UsedInodes
+		p.result.Inodes = inodes
+		return nil
+	}
 	needed, err := layer.Measure(ctx, p.content, p.MergeSlots)
 	if err != nil {
 		return err
 	}
-	inodes := p.Size / blockSize
-	inodeTables := p.Size / 16
-	metadata := inodeTables + min(smallestJournal, p.Size/4)
 	switch {
 	case needed.Bytes+metadata > p.Size:
 		return fmt.Errorf("%w: they take %s with the filesystem's metadata, and the workspace has %s: increase its size, or delete files in the fork",
@@ -193,7 +208,7 @@ func (p *promotion) merge(ctx context.Context, to pack.Sink) error {
 // files that the workspace had already, unless their packs are marked as damaged.
 func (p *promotion) checkComplete(ctx context.Context, head records.Record) error {
 	packs := p.Series.Packs()
-	packs.CacheUse = pack.Refresh // with a cache, each pack's listings arrive with its index
+	packs.CacheUse = pack.Bypass
 	in, err := newInspector(ctx, packs, head.Packs)
 	if err != nil {
 		return err

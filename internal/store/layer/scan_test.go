@@ -131,6 +131,10 @@ func wantPromotion(t *testing.T, m mutator.Mutator, v *overlay) {
 	check(t, err)
 	v.update(layer.Tree{Chunks: v.chunks, Root: merged.Root})
 	v.wantSameAsWalk()
+	full, err := upperdir.Save(t.Context(), v.chunks, v.stack, upperdir.SaveOptions{Header: v.options().Header})
+	if check(t, err); full.Header != merged.Header {
+		t.Errorf("the merge has the header %+v, and a save of it %+v", merged.Header, full.Header)
+	}
 	wantTree(t, readTree(t, promoted(t, fork).path), readTree(t, v.path), 0)
 }
 
@@ -181,10 +185,17 @@ func costsOfOneLine(t *testing.T, packages int) (c costs) {
 	v.wantSameWithoutIndex()
 	editInPlace(t, v.path+"/src/main")
 	c.nextSave = count(save)
+
+	fork := v.fork()
+	editInPlace(t, fork.path+"/src/main")
+	fork.save()
+	fork.pinned.Chunks = earlier.Chunks
+	_, err := layer.Merge(t.Context(), v.chunks, fork.content(), nil, nil)
+	check(t, err)
 	return c
 }
 
-func TestTenTimesTheFilesCostASaveAndARewindNothing(t *testing.T) {
+func TestTenTimesTheFilesCostASaveARewindAndAMergeNothing(t *testing.T) {
 	if few, many := costsOfOneLine(t, 40), costsOfOneLine(t, 400); few != many || few.idle != 1 {
 		t.Errorf("with 40 packages the costs are %+v, and with 400 %+v", few, many)
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 	"github.com/datalayer/node-mounts/internal/store/table"
 )
@@ -151,6 +152,32 @@ func TestWhatWasWrittenIsNotFetchedUnlessTheReaderChecksTheStorage(t *testing.T)
 	}
 	if f.cacheUse = pack.Refresh; f.countDamaged(f.open(packs...), data) != 1 {
 		t.Error("the cache has hidden the loss of a pack")
+	}
+}
+
+func TestACheckFetchesALargeIndexOnlyForAChunkOfItsPack(t *testing.T) {
+	f := &fixture{TB: t, cache: newDirCache(t, 1<<30), cacheUse: pack.Refresh}
+	var chunks [][]byte
+	for i := range 2000 {
+		chunks = append(chunks, noise(i, 50))
+	}
+	packs := f.write(pack.WriterOptions{}, chunks...)
+	if calls, _ := f.readAll(packs); calls != 0 {
+		t.Errorf("opening the pack made %d calls", calls)
+	}
+	name := packs[0].Name
+	stored, err := storage.ReadFile(t.Context(), &f.memory, name, packs[0].Size)
+	check(t, err)
+	stored[len(stored)-pack.Overhead]++ // the last entry's digest
+	check(t, errors.Join(f.memory.Delete(t.Context(), name), storage.WriteFile(t.Context(), &f.memory, name, stored)))
+	reader, damaged := f.open(packs...), 0
+	for _, chunk := range chunks {
+		if _, err := reader.Get(t.Context(), pack.Sum(chunk), nil); errors.Is(err, pack.ErrDamaged) {
+			damaged++
+		}
+	}
+	if damaged != 1 {
+		t.Errorf("%d chunks are damaged, want the one whose entry the storage has lost", damaged)
 	}
 }
 

@@ -28,7 +28,8 @@ type CacheUse int
 const (
 	// Bypass neither reads nor writes it, so that a check of damaged packs overwrites no intact chunk.
 	Bypass CacheUse = iota
-	// Refresh adds all that is fetched.
+	// Refresh adds all that is fetched. It takes the index of a large pack from the cache, and fetches that only before the
+	// first chunk of the pack, so a Reader's Has can miss damage in the storage, but not its Get.
 	Refresh
 	// PreferChunks fetches only the indexes, and the chunks that the cache lacks. Damage in the storage can go unnoticed.
 	PreferChunks
@@ -41,6 +42,8 @@ const (
 	maxOpenFiles = 32
 	// maxTempBytes limits the temporary files of a Reader that has no DiskCache.
 	maxTempBytes = 128 << 20
+	// maxEagerChunks is the size of an index that takes about as long as any request.
+	maxEagerChunks = 1024
 )
 
 func (p Pack) marksOffset() int64 { return p.Size + sha256.Size }
@@ -160,7 +163,8 @@ func (c *localPacks) close() {
 // readIndex fills index, if the Reader may take it from the cache, and that has it intact. It also learns which of the
 // pack's chunks are there.
 func (c *localPacks) readIndex(p *openPack, index []byte) (isFilled bool) {
-	if c.dir.CacheUse < PreferChunks {
+	isDeferred := c.dir.CacheUse == Refresh && p.Chunks > maxEagerChunks
+	if c.dir.CacheUse < PreferChunks && !isDeferred {
 		return false
 	}
 	file := c.dir.openCached(p.Name, 0)
@@ -171,11 +175,18 @@ func (c *localPacks) readIndex(p *openPack, index []byte) (isFilled bool) {
 	// What is beyond the end of the file stays zero.
 	rest := make([]byte, sha256.Size+p.Chunks)
 	_, _ = file.ReadAt(rest, p.Size)
-	c.mu.Lock()
-	c.byPack[p] = &localPack{pack: p, marks: rest[sha256.Size:]}
-	c.mu.Unlock()
 	_, _ = file.ReadAt(index, p.indexOffset())
-	return c.dir.CacheUse == Prefer && sha256.Sum256(index) == [sha256.Size]byte(rest)
+	isIntact := sha256.Sum256(index) == [sha256.Size]byte(rest)
+	if isDeferred {
+		if isIntact {
+			p.unconfirmed = &confirmation{}
+		}
+		return isIntact
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.byPack[p] = &localPack{pack: p, marks: rest[sha256.Size:]}
+	return c.dir.CacheUse == Prefer && isIntact
 }
 
 // fileWith returns the file that has the chunk of an entry, or nil.

@@ -40,6 +40,8 @@ type openPack struct {
 	index index // shorter than Chunks if the file is missing or truncated
 	// damaged has the chunks that Verify has found damaged. While it is nil, Pack.Damaged applies to all chunks.
 	damaged map[Digest]bool
+	// unconfirmed is nil unless Refresh has taken the index from the cache.
+	unconfirmed *confirmation
 }
 
 // location is a hash of a digest, the number of a pack and that of its entry, from the highest bits to the lowest.
@@ -250,10 +252,14 @@ func (r *Reader) find(ctx context.Context, d Digest, buf []byte, scratch *[]byte
 		if ctx.Err() != nil {
 			return chunk{}, context.Cause(ctx)
 		}
+		p := &r.packs[l.pack()]
+		if isListed, err := r.isInStorage(ctx, p, l.entry()); !isListed {
+			storageErr = errors.Join(storageErr, err)
+			continue
+		}
 		if c, isIntact := r.findOnDisk(ctx, l, e, buf, scratch); isIntact {
 			return c, nil
 		}
-		p := &r.packs[l.pack()]
 		w, isNew, err := r.cache.read(ctx, p, e)
 		if err != nil {
 			storageErr = err

@@ -28,6 +28,8 @@ type Source struct {
 	Layer records.Layer
 	// CoversBase is true if the tree lies above a base that has files.
 	CoversBase bool
+	// Family, unless it is "", names trees that are alike. One that no copy uses is updated instead of unpacking another.
+	Family string
 	// Finish, unless it is nil, adapts the new directory before any copy gets it.
 	Finish func(dir string)
 }
@@ -46,7 +48,7 @@ type GetFunc func(ctx context.Context, rec overlay.Record, from Source) (dir str
 // unless the node has it, and records any damage that it meets in the store. The caller must have found the tree in the
 // store of the copy's namespace. Errors: layer.ErrDamaged.
 func (t *Trees) Get(ctx context.Context, rec overlay.Record, from Source) (dir string, _ error) {
-	return t.get(ctx, rec, keyOf(rec, from.Layer.Root), func(ctx context.Context, dir string) (int64, error) {
+	return t.get(ctx, rec, keyOf(rec, from), func(ctx context.Context, dir string) (int64, error) {
 		bytes, err := t.unpack(ctx, rec, from, dir, upperdir.RestoreOptions{})
 		isRepaired := err == nil && from.isMarkedDamaged()
 		if errors.Is(err, layer.ErrDamaged) || isRepaired {
@@ -59,7 +61,7 @@ func (t *Trees) Get(ctx context.Context, rec overlay.Record, from Source) (dir s
 // GetIntactFiles unpacks the undamaged files of a damaged tree, for this copy alone. It returns layer.ErrDamaged if a
 // directory has lost names, beneath which the base would show outdated files.
 func (t *Trees) GetIntactFiles(ctx context.Context, rec overlay.Record, from Source) (dir string, _ error) {
-	key := keyOf(rec, from.Layer.Root) + incompleteMark + rec.ID
+	key := keyOf(rec, from) + incompleteMark + rec.ID
 	return t.get(ctx, rec, key, func(ctx context.Context, dir string) (int64, error) {
 		hasLostNames := false
 		onDamage := func(path string) { hasLostNames = hasLostNames || strings.HasSuffix(path, "/") }
@@ -72,8 +74,12 @@ func (t *Trees) GetIntactFiles(ctx context.Context, rec overlay.Record, from Sou
 }
 
 // keyOf starts with the digest, which is how RootOf finds it.
-func keyOf(rec overlay.Record, root pack.Digest) string {
-	return fmt.Sprintf("%x.%s.%d.%d", root[:], rec.Pod.Namespace, rec.Owner.UID, rec.Owner.GID)
+func keyOf(rec overlay.Record, from Source) string {
+	return fmt.Sprintf("%x%s", from.Layer.Root[:], keySuffix(rec, from))
+}
+
+func keySuffix(rec overlay.Record, from Source) string {
+	return strings.TrimSuffix(fmt.Sprintf(".%s.%d.%d.%s", rec.Pod.Namespace, rec.Owner.UID, rec.Owner.GID, from.Family), ".")
 }
 
 // RootOf returns the digest of the tree in a directory that Get has returned, or zero for any other.
@@ -113,7 +119,15 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	if header.DiskBytes > from.Layer.DiskBytes {
 		return 0, fmt.Errorf("%w: it would take more of the node's disk than its record says", layer.ErrDamaged)
 	}
-	t.cfg.Log.Info("unpacking a layer", "kind", t.cfg.Name, "namespace", rec.Pod.Namespace, "digest", tree.Root, "bytes", header.DiskBytes)
+	var isUpdate bool
+	var changed changedPaths
+	if from.Family != "" {
+		if isUpdate, err = t.recycle(dir, keySuffix(rec, from)); err != nil {
+			return 0, fmt.Errorf("reusing an unpacked layer: %w", err)
+		}
+		options.IndexDir, options.OnChange = cache.NotesOf(dir), changed.add
+	}
+	t.cfg.Log.Info("unpacking a layer", "kind", t.cfg.Name, "namespace", rec.Pod.Namespace, "digest", tree.Root, "bytes", header.DiskBytes, "update", isUpdate)
 	space := t.cfg.Settings.Disk.NewAllocation(rec.Pod.UID)
 	defer space.Release()
 	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: header.DiskBytes}); err != nil {
@@ -127,7 +141,10 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	options.Owner = rec.Owner
 	options.SetID = t.cfg.SetID
 	options.Reserve = overlay.ReserveInSteps(space, diskspace.Admission, header.DiskBytes)
-	bytes, err := upperdir.Restore(ctx, tree, upperdir.Stack{Upper: to, Tables: from.Bases.Series.Tables}, options)
+	bytes, err := upperdir.Restore(ctx, tree, upperdir.Stack{Upper: to, IsSealed: true, Tables: from.Bases.Series.Tables}, options)
+	if err == nil && isUpdate {
+		err = changed.sync(dir)
+	}
 	if err != nil {
 		return 0, err
 	}

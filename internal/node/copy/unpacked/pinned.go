@@ -28,7 +28,7 @@ func (o *Origin) OpenPinned(ctx context.Context, trees *Trees, rec overlay.Recor
 	if bases.Head.Snapshot.Exists() && !rec.HasSnapshot() {
 		return "", refuse(grant.CodeWorkspaceRefused, "the fork's parent %s starts from a snapshot: give the mount that snapshot", rec.Parent.Name)
 	}
-	dir, err = trees.Get(ctx, rec, Source{Bases: bases, Layer: bases.Pinned})
+	dir, err = trees.Get(ctx, rec, Source{Bases: bases, Layer: bases.Pinned, Family: rec.Parent.ID})
 	if errors.Is(err, layer.ErrDamaged) {
 		return "", ExplainDamage(ctx, o.Store, rec, "the forked checkpoint")
 	}

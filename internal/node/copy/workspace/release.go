@@ -61,7 +61,7 @@ func (w *workspace) finalize(ctx context.Context) error {
 	layers, err := w.openLayersLocked(ctx)
 	if err == nil {
 		defer layers.Close()
-		checkpoint, err = w.save(ctx, layers, kind, "")
+		checkpoint, err = w.save(ctx, &walkedLayers{Layers: layers, isStill: kind == finalSave}, kind, "")
 	}
 	switch {
 	case isUnwanted(err):

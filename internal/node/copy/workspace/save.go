@@ -216,6 +216,9 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 		if changed > 0 {
 			w.reportUnsaved()
 		}
+		if err == nil {
+			w.checkScan(ctx, layers, parent, changed)
+		}
 		return changed, err
 	}
 }

@@ -3,7 +3,8 @@
 //
 // [Save] stores the directory, and [Changes] estimates how much a save would read. [Restore] makes a directory equal to a
 // tree, from nothing or from what it has. Both record the state of the inodes in an index, so that the next save reads
-// only changed files, and the next restore writes only those that differ.
+// only changed files, and the next restore writes only those that differ. With a scan of the inodes, both skip the
+// directories in which nothing has changed.
 //
 // A tenant controls the files, so the package opens everything relative to a descriptor, and follows no symlinks. It
 // never accesses the overlay mount itself: while the upper filesystem is frozen, blocked writers hold the overlay's inode
