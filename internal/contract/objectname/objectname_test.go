@@ -4,9 +4,8 @@ import (
 	"encoding/json"
 	"math/rand/v2"
 	"os"
+	"regexp"
 	"testing"
-
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/internal/contract/objectname"
 )
@@ -40,6 +39,7 @@ func TestAMessageKeepsTheObjectsNameOnlyInCommands(t *testing.T) {
 
 func TestEveryPlainNameIsValidAndListedAsItWasChosen(t *testing.T) {
 	const alphabet = "ae0fAZ--__.:@+="
+	subdomain := regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$`) // that of Kubernetes
 	random := rand.New(rand.NewPCG(1, 1))
 	for range 5000 {
 		name := make([]byte, 1+random.IntN(8))
@@ -47,8 +47,8 @@ func TestEveryPlainNameIsValidAndListedAsItWasChosen(t *testing.T) {
 			name[i] = alphabet[random.IntN(len(alphabet))]
 		}
 		object := objectname.Prefix("assistants", "ada") + objectname.Escape(string(name))
-		if problems := validation.IsDNS1123Subdomain(object); len(problems) > 0 || objectname.Plain(object) != string(name) {
-			t.Fatalf("%s has the object %s, which is listed as %s: %v", name, object, objectname.Plain(object), problems)
+		if !subdomain.MatchString(object) || objectname.Plain(object) != string(name) {
+			t.Fatalf("%s has the object %s, which is listed as %s", name, object, objectname.Plain(object))
 		}
 	}
 }

@@ -52,6 +52,7 @@ func TestADamagedCopyIsRecoveredAndTheWorkspaceContinuesFromItsLastCheckpoint(t 
 			write(p, "w/z", "unsaved")
 			switch how {
 			case "at a requested save":
+				_, _ = os.ReadDir(pathIn(p, "w/dir")) // ext4 finds the damage, which the save would not read
 				if failure := saveNow(p, "w").Failure; !strings.Contains(failure.Message, "is damaged") {
 					t.Errorf("the save reports %+v", failure)
 				}

@@ -197,7 +197,7 @@ func (p *promotion) merge(ctx context.Context, to pack.Sink) error {
 	if p.content.Pinned == nil {
 		return nil
 	}
-	merged, err := layer.Merge(ctx, to, p.content, p.MergeSlots, func(name string, why layer.Reason) {
+	merged, err := layer.Graft(ctx, to, p.content, p.MergeSlots, func(name string, why layer.Reason) {
 		p.result.Omitted = fmt.Sprintf("%.100q was omitted because %s", name, why)
 	})
 	p.result.Root, p.result.DiskBytes = merged.Root, merged.Header.DiskBytes

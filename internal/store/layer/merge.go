@@ -37,22 +37,31 @@ func withTables[T any](ctx context.Context, slots *semaphore.Weighted, merge fun
 // It ignores c.Base, and omitted may be nil. The header is that of the changes, with other totals.
 //
 // It writes the root chunk and the directories. The data of the files and their lists stay where they are, and are not
-// read. Neither are the directories of a single lower layer that the changes do not reach, unless hard links or renamed
-// directories are involved. After an error, the caller discards what was written. slots, unless it is nil, limits how many
-// merges take up to 64 MiB of memory at once, as those with very many hard links do.
+// read. After an error, the caller discards what was written. slots, unless it is nil, limits how many merges take up to
+// 64 MiB of memory at once, as those with very many hard links do.
 //
 // Errors: ErrDamaged, ErrTooLarge, and those of the chunks and of to.
 func Merge(ctx context.Context, to pack.Sink, c Content, slots *semaphore.Weighted, omitted Omitted) (Result, error) {
 	return withTables(ctx, slots, func(tables *format.Budget) (Result, error) { return merge(ctx, to, c, tables, omitted) })
 }
 
-func merge(ctx context.Context, to pack.Sink, c Content, tables *format.Budget, omitted Omitted) (Result, error) {
-	l, err := format.OpenLayers(ctx, c, tables)
+// Graft is like [Merge], but reads only the directories of a single lower layer that the changes reach, unless hard links or
+// renamed directories are involved. It therefore notices no damage in the others.
+func Graft(ctx context.Context, to pack.Sink, c Content, slots *semaphore.Weighted, omitted Omitted) (Result, error) {
+	l, err := format.OpenLayers(ctx, c, new(smallBudget))
 	if err != nil {
 		return Result{}, err
 	}
 	if grafted, err := l.Graft(ctx, to, omitted); !errors.Is(err, format.ErrCannotGraft) {
 		return grafted, err
+	}
+	return Merge(ctx, to, c, slots, omitted)
+}
+
+func merge(ctx context.Context, to pack.Sink, c Content, tables *format.Budget, omitted Omitted) (Result, error) {
+	l, err := format.OpenLayers(ctx, c, tables)
+	if err != nil {
+		return Result{}, err
 	}
 	w := format.NewWriter(to, l.Upper.Header, table.Space{})
 	err = l.Flattened(ctx, omitted, func(e *format.Entry) error {

@@ -127,14 +127,13 @@ func wantPromotion(t *testing.T, m mutator.Mutator, v *overlay) {
 	changeAFew(t, m, fork)
 	fork.save()
 	content := layer.Content{Changes: fork.saved, Pinned: fork.pinned}
-	merged, err := layer.Merge(t.Context(), v.chunks, content, nil, nil)
+	merged, err := layer.Graft(t.Context(), v.chunks, content, nil, nil)
 	check(t, err)
+	if whole, err := layer.Merge(t.Context(), v.chunks, content, nil, nil); whole.Root != merged.Root {
+		t.Errorf("the graft is %+v, and the merge %+v: %v", merged, whole, err)
+	}
 	v.update(layer.Tree{Chunks: v.chunks, Root: merged.Root})
 	v.wantSameAsWalk()
-	full, err := upperdir.Save(t.Context(), v.chunks, v.stack, upperdir.SaveOptions{Header: v.options().Header})
-	if check(t, err); full.Header != merged.Header {
-		t.Errorf("the merge has the header %+v, and a save of it %+v", merged.Header, full.Header)
-	}
 	wantTree(t, readTree(t, promoted(t, fork).path), readTree(t, v.path), 0)
 }
 
@@ -190,7 +189,7 @@ func costsOfOneLine(t *testing.T, packages int) (c costs) {
 	editInPlace(t, fork.path+"/src/main")
 	fork.save()
 	fork.pinned.Chunks = earlier.Chunks
-	_, err := layer.Merge(t.Context(), v.chunks, fork.content(), nil, nil)
+	_, err := layer.Graft(t.Context(), v.chunks, fork.content(), nil, nil)
 	check(t, err)
 	return c
 }

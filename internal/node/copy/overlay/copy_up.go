@@ -34,11 +34,11 @@ const (
 func (c *Copy) copyUp(ctx context.Context, root *os.Root, rec Record) (warning string) {
 	files := slices.Concat(listCopyUps(rec.PinnedDir), listCopyUps(rec.SnapshotDir))
 	var inImage []inheritedFile
-	switch rec.Base.Kind {
-	case grant.KindGit:
-		files = append(files, c.copies.searchBase(c.join(baseDir), rec.Base)...)
-	case grant.KindImage: // its system's databases can be large, and are seldom written
-		inImage = c.copies.searchBase(c.join(baseDir), rec.Base)
+	switch kind, _ := rec.Base.Kind.Info(); kind.Delivery {
+	case grant.DeliveryMaterialize:
+		files = append(files, c.copies.searchBase(c.join(baseDir), rec.Base, nil)...)
+	case grant.DeliveryHolder: // an image's databases can be large, and are seldom written
+		inImage = c.copies.searchBase(c.join(baseDir), rec.Base, strings.Fields(systemDirs))
 	}
 	if len(files)+len(inImage) == 0 {
 		return ""

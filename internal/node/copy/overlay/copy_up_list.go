@@ -54,13 +54,9 @@ func listCopyUps(layer string) (files []inheritedFile) {
 }
 
 // searchBase returns the result of searchLayer for the commit or the image that is mounted at dir.
-func (s *Copies) searchBase(dir string, base grant.Base) []inheritedFile {
+func (s *Copies) searchBase(dir string, base grant.Base, skipped []string) []inheritedFile {
 	if files, isKnown := s.searchedBases.Get(base); isKnown {
 		return files.([]inheritedFile)
-	}
-	var skipped []string
-	if base.Kind == grant.KindImage {
-		skipped = strings.Fields(systemDirs)
 	}
 	files := searchLayer(dir, skipped)
 	s.searchedBases.Add(base, files)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -157,7 +158,7 @@ func (d directory) unmountWith(ctx context.Context, rec Record) error {
 	if _, err := os.Stat("/proc/fs/ext4/" + device); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return os.RemoveAll(cache.NotesOf(rec.PinnedDir))
+	return ignoreMissing(beneath.RemoveAll(filepath.Split(cache.NotesOf(rec.PinnedDir))))
 }
 
 // shutDownDisk gives errors to a process that still has files open, instead of letting it write what is already lost.

@@ -38,7 +38,8 @@ func (r *restorer) tryIndex(ctx context.Context, root pack.Digest, maySkip bool)
 		defer delete(listings, key)
 		return s.Listing == listings[key]
 	}
-	saved, upper := r.tree.Entries(ctx), newUpper(r.stack)
+	saved := r.tree.Entries(ctx)
+	upper := newUpper(r.stack)
 	err := upper.walk(ctx, func(e *format.Entry) error {
 		was := saved.Pop()
 		if was == nil || !isRestoredFrom(e, was) {
