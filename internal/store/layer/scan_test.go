@@ -121,8 +121,11 @@ func TestSkippingDirectoriesChangesNoSaveRewindOrPromotion(t *testing.T) {
 	}
 }
 
+// wantPromotion undoes the promotion afterwards. A merge cannot see that a fork has made a file equal to the base's again,
+// so a save without an index could differ in that flag.
 func wantPromotion(t *testing.T, m mutator.Mutator, v *overlay) {
 	t.Helper()
+	defer v.update(v.saved)
 	fork := v.fork()
 	changeAFew(t, m, fork)
 	fork.save()
@@ -135,6 +138,10 @@ func wantPromotion(t *testing.T, m mutator.Mutator, v *overlay) {
 	v.update(layer.Tree{Chunks: v.chunks, Root: merged.Root})
 	v.wantSameAsWalk()
 	wantTree(t, readTree(t, promoted(t, fork).path), readTree(t, v.path), 0)
+	changeAFew(t, m, v)
+	v.save()
+	v.wantSameAsWalk()
+	v.wantResumable()
 }
 
 // costs are the entries that each call has visited, and the chunks that it has read.
