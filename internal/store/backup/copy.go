@@ -16,8 +16,7 @@ import (
 var (
 	// ErrWouldLose means that the target was left as it is, because it may have files that the source has lost.
 	ErrWouldLose = errors.New("the target was left as it is, because it may have files that the source lacks")
-	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is,
-	// unless that is the copy of a purged fork.
+	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is.
 	ErrGone = errors.New("the source no longer has it")
 	// ErrTemporaryFork means that the directory belongs to a temporary fork, and was not copied.
 	ErrTemporaryFork = errors.New("temporary forks are not copied")
@@ -148,7 +147,7 @@ func (c *copier) readSource(ctx context.Context) (records.File, error) {
 		next, err = c.source.HighestFile(ctx)
 	}
 	if errors.Is(err, fs.ErrNotExist) || next.Purged {
-		return next, ErrGone
+		return records.File{}, ErrGone
 	}
 	return next, err
 }
