@@ -11,10 +11,10 @@ import json
 import os
 import shlex
 import shutil
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path, PurePosixPath
-from tempfile import TemporaryFile
+from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Any, BinaryIO
 
 from harbor.environments.base import BaseEnvironment, ExecResult
@@ -24,6 +24,7 @@ from harbor.environments.options import EnvironmentOptions
 from harbor.environments.tar_transfer import extract_dir, pack_dir, remote_unpack_command, tar_pack_succeeded
 from harbor.models.task.config import NetworkMode, TaskOS
 from harbor.models.trial.paths import EnvironmentPaths
+from harbor.utils.path_filter import filter_paths_by_patterns
 from kubernetes.utils.quantity import parse_quantity
 from pydantic import Field
 
@@ -326,12 +327,14 @@ class Environment(BaseEnvironment):
             self.trial_paths.reward_text_path.write_text("0")
 
     async def download_dir_filtered(self, *, source_dir: str, target_dir: Path | str, **filters: Any) -> None:
-        """Copies the selected files of a directory. From a full root it copies all, which needs no space there."""
+        """Copies the selected files of a directory. Those of a full root are selected here, which needs no space there."""
         self._is_verifying = False
-        if await self._is_full():
-            await self.download_dir(source_dir, target_dir)
-        else:
+        if not await self._is_full():
             await super().download_dir_filtered(source_dir=source_dir, target_dir=target_dir, **filters)
+            return
+        with TemporaryDirectory() as staged:
+            await self.download_dir(source_dir, staged)
+            await asyncio.to_thread(_move_selected, Path(staged), Path(target_dir), **filters)
 
     async def download_file(self, source_path: str, target_path: Path | str) -> None:
         """Copies a file from the sandbox to a local path."""
@@ -365,6 +368,13 @@ async def _feed(process: Any, content: BinaryIO) -> None:
         while chunk := await asyncio.to_thread(content.read, CHUNK_BYTES):
             await process.write(chunk, TIMEOUT)
         await process.close_stdin(TIMEOUT)
+
+
+def _move_selected(source: Path, target: Path, *, protect: Sequence[str] | None = None, **patterns: Any) -> None:
+    files = [str(path.relative_to(source)) for path in source.rglob("*") if path.is_file() and not path.is_symlink()]
+    for name in set(files).intersection([*filter_paths_by_patterns(files, **patterns), *(protect or ())]):
+        (target / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(source / name, target / name)
 
 
 def _incarnation(pod: Json) -> object:

@@ -48,8 +48,8 @@ def task(name, reference=MUSL, *, solution="true", check="false", settings="", f
         path.chmod(0o755)
 
 
-def start_harbor():
-    return subprocess.Popen(f"exec {COMMAND}", shell=True, stdin=subprocess.DEVNULL, start_new_session=True)
+def start_harbor(flags=""):
+    return subprocess.Popen(f"exec {COMMAND.strip()} {flags}", shell=True, stdin=subprocess.DEVNULL, start_new_session=True)
 
 
 def outcomes(harbor):
@@ -143,11 +143,12 @@ def test_tasks_that_cannot_run_get_an_error_and_do_not_stop_the_job():
 
 def test_an_agent_that_fills_the_disk_counts_in_the_mean():
     fill = "cat /dev/zero >/big || true"
-    task("full", solution=fill, check="true")
+    task("full", solution=f"echo a | tee /logs/agent/kept /logs/agent/private; {fill}", check="true")
     task("planted", solution=f"mkdir -p /tests; echo 'echo 1 >/logs/verifier/reward.txt' >/tests/test.sh; {fill}")
     task("cleaned", solution=f"{fill}; rm /big", check="true")
     task("fine", check="true")
-    assert outcomes(start_harbor()) == {"full": 0, "planted": 0, "cleaned": 1, "fine": 1}
+    assert outcomes(start_harbor("--agent-exclude-logs private")) == {"full": 0, "planted": 0, "cleaned": 1, "fine": 1}
+    assert {log.name for log in Path("jobs").glob("*/full*/agent/*")} & {"kept", "private"} == {"kept"}
     [job] = Path("jobs").glob("*/result.json")
     [evaluation] = json.loads(job.read_text())["stats"]["evals"].values()
     assert evaluation["metrics"] == [{"mean": 0.5}]
