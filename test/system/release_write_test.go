@@ -335,7 +335,7 @@ func (f *fixtureWriter) writeNode(archive string) {
 		f.facts.Listings[target] = listFiles(f.t, dir)
 	}
 	f.killAll()
-	for _, pattern := range []string{"cow/saved/packs/*/*", "cow/pinned/ready/*/copy-up", "cow/copies/*/disk/upper/state"} {
+	for _, pattern := range []string{"cow/saved/packs/*/*", "cow/pinned/ready/*/notes/copy-up", "cow/copies/*/disk/upper/state"} {
 		if len(f.glob(pattern)) == 0 {
 			f.t.Fatalf("the node has no %s", pattern)
 		}

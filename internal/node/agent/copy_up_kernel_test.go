@@ -223,7 +223,7 @@ func TestACopyUpLeavesOutPackagesAndNamesTheDatabasesThatDoNotFit(t *testing.T) 
 	must(t, os.WriteFile(unpackedPins(n)[0]+"/tree/unseen.db", nil, 0o644))
 	mustResumeElsewhere(p, p, fork)
 	mustHaveCopiedUp(p, want...)
-	must(t, os.Truncate(unpackedPins(n)[0]+"/copy-up", 60))
+	must(t, os.Truncate(unpackedPins(n)[0]+"/notes/copy-up", 60))
 	mustResumeElsewhere(p, p, fork)
 	mustHaveCopiedUp(p, append(want, "unseen.db")...)
 

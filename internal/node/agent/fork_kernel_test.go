@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/rootfs"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -85,7 +87,10 @@ func TestAForkUpdatesTheLayerOfAnEarlierTurnUnlessAProcessCanReadIt(t *testing.T
 		return p, isUpdate
 	}
 	first, _ := turn("first")
-	suspend(first)
+	terminate(n, first) // an ended Pod keeps its mount until after the release
+	must(t, first.Ctr.Stop())
+	awaitForgotten(first)
+	awaitUnread(n, 1)
 	second, isUpdate := turn("second")
 	if !isUpdate || len(unpackedPins(n)) != 1 {
 		t.Errorf("the second turn has left the layers %q", unpackedPins(n))
@@ -102,6 +107,54 @@ func TestAForkUpdatesTheLayerOfAnEarlierTurnUnlessAProcessCanReadIt(t *testing.T
 	suspend(third)
 	if _, isUpdate := turn("fourth"); isUpdate {
 		t.Error("the layer of a leaked mount was updated")
+	}
+	must(t, leaked.Close())
+	awaitUnread(n, 1)
+	if turn("fifth"); len(unpackedPins(n)) != 3 {
+		t.Errorf("after the leak has ended, a turn has left the layers %q", unpackedPins(n))
+	}
+}
+
+// awaitUnread waits until the kernel has ended all overlays of that many layers.
+func awaitUnread(n *agenttest.Node, layers int) {
+	n.T.Helper()
+	await.Until(n.T, "the overlays are gone", func() bool {
+		unread := slices.DeleteFunc(unpackedPins(n), func(dir string) bool { return !overlay.IsUnread(dir + "/tree") })
+		return len(unread) == layers
+	})
+}
+
+func TestAnUpdatedLayerHasTheCopyUpsOfANewOne(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, parent, _ := savedParent(n, "package")
+	p, outside := n.RunningPod("fork"), t.TempDir()
+	must(t, os.WriteFile(outside+"/b.db", []byte("of the node"), 0o644))
+	for i, turn := range []struct{ script, want string }{
+		{"mkdir d node_modules; echo >a.db; echo >d/b.db; echo >plain", "a.db d/b.db"},
+		{"echo >c.db; echo >node_modules/e.db; rm a.db", "c.db d/b.db"},
+		{"ln plain second", "c.db d/b.db plain second"},
+		{"echo >d/CACHEDIR.TAG", "c.db plain second"},
+		{"rm d/CACHEDIR.TAG", "c.db d/b.db plain second"},
+		{"rm -r d; ln -s " + outside + " d", "c.db plain second"},
+		{"ln plain node_modules/third", "c.db"},
+		{"rm node_modules/third", "c.db plain second"},
+	} {
+		runProgram(t, "sh", "-ec", "cd "+origin.VolumePath()+"/w; "+turn.script)
+		mustSave(origin, "w")
+		mustMount(p, forkFrom(n, parent, fmt.Sprint("fork@f", i)))
+		var copied []string
+		must(t, fs.WalkDir(os.DirFS(copyDir(p)+"/disk/upper"), ".", func(name string, entry fs.DirEntry, err error) error {
+			if err == nil && entry.Type().IsRegular() {
+				copied = append(copied, name)
+			}
+			return err
+		}))
+		if got := strings.Join(copied, " "); got != turn.want || len(unpackedPins(n)) != 1 {
+			t.Errorf("after %q, the copy-ups are %q, want %q; the layers are %q", turn.script, got, turn.want, unpackedPins(n))
+		}
+		suspend(p)
+		awaitUnread(n, 1)
 	}
 }
 

@@ -7,15 +7,15 @@ import (
 	"slices"
 )
 
-// NotesOf returns a directory beside that of an entry or a fetch. If the fetch creates it, it stays with the entry, and
-// allows Recycle. Removing it forbids that.
+// NotesOf returns a directory beside that of an entry or a fetch. It need not exist, and stays with the content.
 func NotesOf(dir string) string { return filepath.Join(filepath.Dir(dir), notesDir) }
 
 // Recycle is for a fetch that can start from another entry. It removes the suitable one that was released last from the
 // cache, and moves its content and its notes to the fetch's dir, which must be empty. It reports whether there was one.
 //
-// The entry has no user, and has been persisted. Its removal is durable, so the fetch may change it.
-func (c *Cache) Recycle(dir string, isSuitable func(key string) bool) (isFilled bool, _ error) {
+// isSuitable gets the directory of each entry that has no user and has been persisted, and may accept only one with notes.
+// The entry's removal is durable, so the fetch may change it.
+func (c *Cache) Recycle(dir string, isSuitable func(dir string) bool) (isFilled bool, _ error) {
 	old, err := c.withdrawNewest(isSuitable)
 	if old == "" || err != nil {
 		return false, err
@@ -33,22 +33,19 @@ func (c *Cache) Recycle(dir string, isSuitable func(key string) bool) (isFilled 
 	return true, os.Rename(filepath.Join(old, notesDir), NotesOf(dir))
 }
 
-func (c *Cache) withdrawNewest(isSuitable func(key string) bool) (dir string, _ error) {
+func (c *Cache) withdrawNewest(isSuitable func(dir string) bool) (dir string, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	idle, _ := c.idleLocked()
-	idle = slices.DeleteFunc(idle, func(e *entry) bool { return !isSuitable(e.key) || !c.isRecyclable(e.key) })
+	idle = slices.DeleteFunc(idle, func(e *entry) bool {
+		return !isSuitable(c.path(readyDir, e.key, treeDir)) || !hasMarker(c.path(readyDir, e.key))
+	})
 	if !c.recovered || c.ctx.Err() != nil || len(idle) == 0 {
 		return "", nil
 	}
 	newest := slices.MaxFunc(idle, func(a, b *entry) int { return a.idleSince.Compare(b.idleSince) })
 	delete(c.entries, newest.key)
 	return c.withdraw(newest.key)
-}
-
-func (c *Cache) isRecyclable(key string) bool {
-	_, err := os.Lstat(c.path(readyDir, key, notesDir))
-	return err == nil && hasMarker(c.path(readyDir, key))
 }
 
 // MarkSynced is for a fetch that has synced all that is in dir itself. Persist then syncs no other file on the disk.

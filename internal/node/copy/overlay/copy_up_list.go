@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/gob"
 	"io"
@@ -16,13 +17,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/cache"
 )
 
 const (
-	// copyUpListFile lies beside the directory of an unpacked layer, and is deleted with it.
+	// copyUpListFile is among the notes of an unpacked layer.
 	copyUpListFile = "copy-up"
+	// maxListed is more than the files that are copied up, so that a warning can name the rest.
+	maxListed = 2 * maxCopyUps
 	// maxSearchedBases limits the results of searchBase that the agent remembers.
 	maxSearchedBases = 64
+	// These entries mark a directory that is not searched.
+	cacheTag, condaMark = "CACHEDIR.TAG", "conda-meta"
 	// These limit the memory of a search.
 	maxFoundNames, maxPathLength = 20_000, 512
 )
@@ -42,7 +48,8 @@ func listCopyUps(layer string) (files []inheritedFile) {
 		return nil
 	}
 	// On a full disk, list is nil and its methods fail, so that each mount searches.
-	list, _ := os.OpenFile(filepath.Join(filepath.Dir(layer), copyUpListFile), os.O_RDWR|os.O_CREATE, 0o600)
+	_ = os.Mkdir(cache.NotesOf(layer), 0o700)
+	list, _ := os.OpenFile(filepath.Join(cache.NotesOf(layer), copyUpListFile), os.O_RDWR|os.O_CREATE, 0o600)
 	defer list.Close()
 	_ = unix.Flock(int(list.Fd()), unix.LOCK_EX) // concurrent forks wait for one search
 	if gob.NewDecoder(list).Decode(&files) == nil {
@@ -51,6 +58,39 @@ func listCopyUps(layer string) (files []inheritedFile) {
 	files = searchLayer(layer, nil)
 	_ = gob.NewEncoder(io.NewOffsetWriter(list, 0)).Encode(files)
 	return files
+}
+
+// UpdateCopyUps follows an update of a layer, which has created or removed these paths. If there are too many to name,
+// isComplete is false. The caller must then sync the directory of the notes, so that the old list cannot return.
+func UpdateCopyUps(layer string, changed []string, isComplete bool) error {
+	name := filepath.Join(cache.NotesOf(layer), copyUpListFile)
+	content, _ := os.ReadFile(name) // without a list, the next mount searches
+	if err := ignoreMissing(os.Remove(name)); err != nil {
+		return err
+	}
+	var files []inheritedFile
+	hasList := gob.NewDecoder(bytes.NewReader(content)).Decode(&files) == nil
+	if !hasList || !isComplete || len(files) == maxListed {
+		return nil
+	}
+	s := newSearch(layer, nil)
+	if slices.ContainsFunc(changed, s.affectsOtherFiles) {
+		return nil
+	}
+	names := slices.Clone(changed)
+	for _, file := range files {
+		names = append(names, file.Names...)
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if st, isFound := s.statIfSearched(name); isFound {
+			s.add(name, st)
+		}
+	}
+	var list bytes.Buffer
+	_ = gob.NewEncoder(&list).Encode(s.result())
+	_ = os.WriteFile(name, list.Bytes(), 0o600) // a torn list does not decode
+	return nil
 }
 
 // searchBase returns the result of searchLayer for the commit or the image that is mounted at dir.
@@ -67,16 +107,19 @@ func (s *Copies) searchBase(dir string, base grant.Base, skipped []string) []inh
 const systemDirs = "bin etc lib lib64 sbin usr/bin usr/include usr/lib usr/lib64 usr/libexec usr/sbin usr/share " +
 	"usr/local/go usr/local/include usr/local/lib usr/local/share var/cache var/lib/dnf var/lib/rpm var/lib/yum"
 
-// searchLayer returns databases first, and short paths before long ones. It lists more files than are copied up, so that
-// a warning can name the rest.
+// searchLayer returns databases first, and short paths before long ones.
 func searchLayer(layer string, skipped []string) []inheritedFile {
-	s := search{layer: layer, skipped: skipped, found: map[uint64]inheritedFile{}, names: map[bool]int{}}
+	s := newSearch(layer, skipped)
 	s.walk(".")
+	return s.result()
+}
+
+func (s *search) result() []inheritedFile {
 	files := slices.SortedFunc(maps.Values(s.found), func(a, b inheritedFile) int {
 		return cmp.Or(compareByKind(a, b), cmp.Compare(len(a.Names[0]), len(b.Names[0])), cmp.Compare(a.Names[0], b.Names[0]))
 	})
 	files = slices.DeleteFunc(files, func(f inheritedFile) bool { return !f.IsDatabase && !f.hasAllNames })
-	return slices.Clone(files[:min(len(files), 2*maxCopyUps)])
+	return slices.Clone(files[:min(len(files), maxListed)])
 }
 
 // compareByKind puts databases first.
@@ -97,6 +140,34 @@ type search struct {
 	found   map[uint64]inheritedFile
 	// names counts those of databases, and those of other files.
 	names map[bool]int
+}
+
+func newSearch(layer string, skipped []string) *search {
+	return &search{layer: layer, skipped: skipped, found: map[uint64]inheritedFile{}, names: map[bool]int{}}
+}
+
+// statIfSearched finds a regular file only if walk would. It therefore follows no symlink.
+func (s *search) statIfSearched(name string) (_ *syscall.Stat_t, isFound bool) {
+	var st syscall.Stat_t
+	hasType := func(name string, mode uint32) bool {
+		return syscall.Lstat(filepath.Join(s.layer, name), &st) == nil && st.Mode&syscall.S_IFMT == mode
+	}
+	for i, c := range name {
+		if c != '/' {
+			continue
+		}
+		if dir := name[:i]; !hasType(dir, syscall.S_IFDIR) || isPackagesOrCache(filepath.Join(s.layer, dir)) {
+			return nil, false
+		}
+	}
+	return &st, len(name) <= maxPathLength && hasType(name, syscall.S_IFREG)
+}
+
+// affectsOtherFiles reports whether a changed path can put files on the list that have not changed themselves.
+func (s *search) affectsOtherFiles(name string) bool {
+	st, isFound := s.statIfSearched(name)
+	isLinked := isFound && st.Nlink > 1
+	return isLinked || slices.Contains([]string{cacheTag, condaMark}, path.Base(name))
 }
 
 func (s *search) walk(dir string) {
@@ -125,7 +196,7 @@ func (s *search) walk(dir string) {
 func isPackagesOrCache(dir string) bool {
 	has := func(name string) bool { return unix.Lstat(dir+"/"+name, &unix.Stat_t{}) == nil }
 	isPackages := slices.Contains([]string{"node_modules", "site-packages", ".pnpm-store", ".git"}, filepath.Base(dir))
-	return isPackages || has("CACHEDIR.TAG") || has("conda-meta")
+	return isPackages || has(cacheTag) || has(condaMark)
 }
 
 func (s *search) add(name string, st *syscall.Stat_t) {

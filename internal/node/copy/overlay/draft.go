@@ -88,7 +88,7 @@ func (d *Draft) replaceImage(ctx context.Context) error {
 	if err := c.shutDownDisk(); err != nil {
 		return err
 	}
-	if err := c.unmountWith(ctx, c.Record()); err != nil {
+	if err := c.unmountAll(ctx); err != nil {
 		return err
 	}
 	if err := beneath.RemoveAll(c.path, indexDir); ignoreMissing(err) != nil {

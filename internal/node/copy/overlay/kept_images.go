@@ -57,7 +57,7 @@ func (c *Copy) KeepImage(ctx context.Context, version string) {
 	if err := c.sealDisk(); err != nil {
 		return
 	}
-	if err := c.unmountWith(ctx, rec); err != nil {
+	if err := c.unmountAll(ctx); err != nil {
 		return
 	}
 	freeUnwritten(c.join(imageFile))

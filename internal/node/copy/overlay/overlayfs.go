@@ -25,6 +25,9 @@ func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
 	if err := disk.Mkdir(upperDir, 0o755); err != nil {
 		return nil, fmt.Errorf("creating the upper directory: %w", err)
 	}
+	if err := d.noteReader(lower.PinnedDir); err != nil {
+		return nil, fmt.Errorf("noting the use of the forked checkpoint: %w", err)
+	}
 	stack, err := d.openStack(lower.Record)
 	if err != nil {
 		return nil, err

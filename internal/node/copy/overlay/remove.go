@@ -4,15 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/loop"
-	"github.com/datalayer/node-mounts/internal/node/cache"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -130,7 +126,6 @@ func (c *Copy) reset(ctx context.Context) error {
 
 // discardChanges removes the record and the mounts. The image keeps its space until removeImage.
 func (c *Copy) discardChanges(ctx context.Context) error {
-	rec := c.Record()
 	if err := c.removeRecord(); err != nil {
 		return err
 	}
@@ -141,24 +136,7 @@ func (c *Copy) discardChanges(ctx context.Context) error {
 	if err := c.shutDownDisk(); err != nil {
 		return err
 	}
-	return c.unmountWith(ctx, rec)
-}
-
-// unmountWith unmounts a copy with that record. If a process keeps the filesystem of a fork alive, it can still read the
-// pinned layer, which must therefore never get another checkpoint.
-func (d directory) unmountWith(ctx context.Context, rec Record) error {
-	disk, statErr := d.statMount(diskDir)
-	if err := d.unmountAll(ctx); err != nil {
-		return err
-	}
-	if wasMounted := statErr == nil; !wasMounted || rec.PinnedDir == "" {
-		return nil
-	}
-	device, _ := loop.Name(disk.Dev.Minor) // without a name, the filesystem counts as alive
-	if _, err := os.Stat("/proc/fs/ext4/" + device); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return ignoreMissing(beneath.RemoveAll(filepath.Split(cache.NotesOf(rec.PinnedDir))))
+	return c.unmountAll(ctx)
 }
 
 // shutDownDisk gives errors to a process that still has files open, instead of letting it write what is already lost.

@@ -125,7 +125,7 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 		if isUpdate, err = t.recycle(dir, keySuffix(rec, from)); err != nil {
 			return 0, fmt.Errorf("reusing an unpacked layer: %w", err)
 		}
-		options.IndexDir, options.OnChange = cache.NotesOf(dir), changed.add
+		options.IndexDir, options.OnChange = indexDirOf(dir), changed.add
 	}
 	t.cfg.Log.Info("unpacking a layer", "kind", t.cfg.Name, "namespace", rec.Pod.Namespace, "digest", tree.Root, "bytes", header.DiskBytes, "update", isUpdate)
 	space := t.cfg.Settings.Disk.NewAllocation(rec.Pod.UID)
@@ -143,7 +143,7 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	options.Reserve = overlay.ReserveInSteps(space, diskspace.Admission, header.DiskBytes)
 	bytes, err := upperdir.Restore(ctx, tree, upperdir.Stack{Upper: to, IsSealed: true, Tables: from.Bases.Series.Tables}, options)
 	if err == nil && isUpdate {
-		err = changed.sync(dir)
+		err = changed.finish(dir)
 	}
 	if err != nil {
 		return 0, err

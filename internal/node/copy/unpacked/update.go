@@ -4,11 +4,13 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/cache"
+	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
 )
 
 // maxFileSyncs is the number of changed paths from which one sync of the whole disk is likely to be faster.
@@ -21,34 +23,47 @@ func (t *Trees) recycle(dir, suffix string) (isFilled bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	isFilled, err = opened.Recycle(dir, func(key string) bool { return strings.HasSuffix(key, suffix) })
+	isFilled, err = opened.Recycle(dir, func(other string) bool {
+		return strings.HasSuffix(cache.KeyOf(other), suffix) && overlay.IsUnread(other)
+	})
 	if isFilled || err != nil {
 		return isFilled, err
 	}
-	return false, os.Mkdir(cache.NotesOf(dir), 0o700)
+	if err := overlay.TrackReaders(dir); err != nil {
+		return false, err
+	}
+	return false, os.Mkdir(indexDirOf(dir), 0o700)
 }
+
+func indexDirOf(dir string) string { return filepath.Join(cache.NotesOf(dir), "index") }
 
 // changedPaths collects what the update of a recycled tree has touched.
 type changedPaths []string
 
 func (c *changedPaths) add(path string) {
 	if len(*c) <= maxFileSyncs {
-		*c = append(*c, "./"+path)
+		*c = append(*c, path)
 	}
 }
 
-// sync makes the update durable, unless that is better left to a sync of the whole disk. The sync of a directory covers the
-// names in it, with their symlinks and whiteouts.
-func (c *changedPaths) sync(dir string) error {
-	if len(*c) > maxFileSyncs {
-		return nil
+// finish updates the notes of the tree. It makes the update durable, unless that is better left to a sync of the whole disk.
+func (c *changedPaths) finish(dir string) error {
+	areFew := len(*c) <= maxFileSyncs
+	if err := overlay.UpdateCopyUps(dir, *c, areFew); err != nil || !areFew {
+		return err
 	}
+	return c.sync(dir)
+}
+
+// sync relies on the sync of a directory to cover the names in it, with their symlinks and whiteouts.
+func (c *changedPaths) sync(dir string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
 	for _, path := range *c {
+		path = "./" + path
 		// A path that has been removed may lead anywhere in the tree by now, or nowhere.
 		if info, err := root.Lstat(path); err != nil || info.Mode().Type()&^fs.ModeDir != 0 {
 			continue
@@ -57,9 +72,11 @@ func (c *changedPaths) sync(dir string) error {
 			return err
 		}
 	}
-	// The old index must not return after a power cut, because the next update trusts it.
-	if err := syncFile(os.Open(cache.NotesOf(dir))); err != nil {
-		return err
+	// The old notes must not return after a power cut, because the next update trusts them.
+	for _, notes := range []string{cache.NotesOf(dir), indexDirOf(dir)} {
+		if err := syncFile(os.Open(notes)); err != nil {
+			return err
+		}
 	}
 	return cache.MarkSynced(dir)
 }
