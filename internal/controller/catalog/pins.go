@@ -24,6 +24,8 @@ import (
 type pinChange struct {
 	apply  func(*records.Record) error
 	result chan error
+	// seen is the number of the head that the caller has read, or 0.
+	seen int64
 }
 
 // pinChanges collects the changes that wait for a commit to their directory. Many forks of one workspace start and end
@@ -59,9 +61,9 @@ func (p *pinChanges) take(dir string) []pinChange {
 }
 
 // changePins commits a change of the pins of a fork's parent, together with those of concurrent calls.
-func (c *Catalog) changePins(ctx context.Context, namespace string, parent records.Parent, apply func(*records.Record) error) error {
+func (c *Catalog) changePins(ctx context.Context, namespace string, parent records.Parent, seen int64, apply func(*records.Record) error) error {
 	series := c.Series(namespace, parent.ID)
-	change := pinChange{apply: apply, result: make(chan error, 1)}
+	change := pinChange{apply: apply, result: make(chan error, 1), seen: seen}
 	if isFirst := c.pinChanges.add(series.Dir, change); isFirst {
 		go func() {
 			for batch := c.pinChanges.take(series.Dir); len(batch) > 0; batch = c.pinChanges.take(series.Dir) {
@@ -75,7 +77,7 @@ func (c *Catalog) changePins(ctx context.Context, namespace string, parent recor
 func (c *Catalog) commitPins(ctx context.Context, namespace string, parent records.Parent, batch []pinChange) {
 	refusals := make([]error, len(batch))
 	hasChanged := false
-	_, commitErr := c.Series(namespace, parent.ID).Update(ctx, func(head *records.Record) error {
+	_, commitErr := c.Series(namespace, parent.ID).Expecting(batch[len(batch)-1].seen).Update(ctx, func(head *records.Record) error {
 		before := head.Forks()
 		for i, change := range batch {
 			refusals[i] = change.apply(head)
@@ -103,10 +105,11 @@ func (c *Catalog) commitPins(ctx context.Context, namespace string, parent recor
 }
 
 // PinForFork makes a parent keep its checkpoint until the fork is purged. The fork's directory must exist, or else
-// [Catalog.EndedForks] would end the pin. It can be repeated. Errors are those of [PinProblem].
-func (c *Catalog) PinForFork(ctx context.Context, fork *v1alpha1.Workspace, parent records.Parent) error {
+// [Catalog.EndedForks] would end the pin. It can be repeated. seen is the number of the parent's head, or 0 if the caller
+// has not read that. Errors are those of [PinProblem].
+func (c *Catalog) PinForFork(ctx context.Context, fork *v1alpha1.Workspace, parent records.Parent, seen int64) error {
 	pin := records.Pin{Checkpoint: parent.Checkpoint, Forks: map[string]string{fork.Status.StoreID: fork.Name}}
-	err := c.changePins(ctx, fork.Namespace, parent, func(head *records.Record) error {
+	err := c.changePins(ctx, fork.Namespace, parent, seen, func(head *records.Record) error {
 		if head.Generation != c.StoreGeneration { // see records.Record.ContinueFrom
 			c.RequestWorkspace(workers.Request(fork.Namespace, parent.Name))
 			return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the Workspace %s to continue in the replaced store", parent.Name)
@@ -121,7 +124,7 @@ func (c *Catalog) UnpinForFork(ctx context.Context, purged Directory) error {
 	if !purged.Head.IsFork() {
 		return nil
 	}
-	err := c.changePins(ctx, purged.Namespace, purged.Head.Object.Parent, func(head *records.Record) error {
+	err := c.changePins(ctx, purged.Namespace, purged.Head.Object.Parent, 0, func(head *records.Record) error {
 		head.RemoveFork(purged.ID)
 		return nil
 	})

@@ -42,6 +42,14 @@ func (r relative) parentOfForks() records.Parent {
 	return records.Parent{CheckpointRef: r.ref(), DiskBytes: r.checkpoint.DiskBytes}
 }
 
+// recordOfParent returns the number of the head of parentOfForks, or 0 if that has not been read.
+func (r relative) recordOfParent() int64 {
+	if r.head.IsFork() {
+		return 0
+	}
+	return r.head.Number
+}
+
 // readRelative returns the checkpoint that the spec of w names, or a problem unless w may use it.
 func (r *reconciler) readRelative(ctx context.Context, w *v1alpha1.Workspace, source v1alpha1.ForkSource) (found relative, err error) {
 	other := &v1alpha1.Workspace{}
@@ -53,7 +61,7 @@ func (r *reconciler) readRelative(ctx context.Context, w *v1alpha1.Workspace, so
 		return found, err
 	}
 	found.object = other
-	if found.head, err = catalog.ReadHead(ctx, r.SeriesOf(other)); err != nil {
+	if found.head, err = catalog.ReadHead(ctx, r.SeriesOf(other).Expecting(other.Status.Record)); err != nil {
 		return found, err
 	}
 	// The commit of a pin must not hide from the other workspace's reconcile that the store has gone back.
@@ -100,7 +108,7 @@ func (r *reconciler) createFork(ctx context.Context, w *v1alpha1.Workspace, dir 
 	if err != nil {
 		return records.Record{}, err
 	}
-	if err := r.PinForFork(ctx, w, head.Object.Parent); err != nil {
+	if err := r.PinForFork(ctx, w, head.Object.Parent, origin.recordOfParent()); err != nil {
 		return records.Record{}, err
 	}
 	if origin.head.IsFork() {

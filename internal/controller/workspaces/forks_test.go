@@ -286,7 +286,7 @@ func concurrentForks(f *workspaces) {
 	for i := range results {
 		fork := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: f.namespace, Name: fmt.Sprint("fork-", i)}}
 		fork.Status.StoreID = fork.Name
-		running.Go(func() { results[i] = p.PinForFork(f.Context(), fork, pinnedCheckpoint) })
+		running.Go(func() { results[i] = p.PinForFork(f.Context(), fork, pinnedCheckpoint, 0) })
 	}
 	running.Wait()
 	refusals := slices.DeleteFunc(results, func(err error) bool { return err == nil })

@@ -21,8 +21,9 @@ import (
 // is of another generation.
 
 // ensureGeneration returns the workspace's head, after bringing that into the store's generation. known is the head if the
-// workspace has just been prepared, or else zero. Errors are those of [catalog.ReadHead].
-func (r *reconciler) ensureGeneration(ctx context.Context, w *v1alpha1.Workspace, known records.Record) (head records.Record, err error) {
+// workspace has just been prepared, or else zero. reported is the last record that its writer has reported, or 0. Errors are
+// those of [catalog.ReadHead].
+func (r *reconciler) ensureGeneration(ctx context.Context, w *v1alpha1.Workspace, known records.Record, reported int64) (head records.Record, err error) {
 	wasReplaced := known.Number == 0 && w.Status.Store.Generation < r.StoreGeneration
 	switch {
 	case known.Number > 0:
@@ -34,7 +35,7 @@ func (r *reconciler) ensureGeneration(ctx context.Context, w *v1alpha1.Workspace
 			"the workspace was mounted from the store %s, but the store is now %s: a cluster administrator must undo that change, or raise store.generation if the store was replaced",
 			w.Status.Store.Name, r.StoreName)
 	default:
-		head, err = catalog.ReadHead(ctx, r.SeriesOf(w))
+		head, err = catalog.ReadHead(ctx, r.SeriesOf(w).Expecting(max(reported, w.Status.Record)))
 	}
 	if err != nil || head.Generation == r.StoreGeneration {
 		return head, err

@@ -126,7 +126,8 @@ func (r *reconciler) catchUpAndRead(ctx context.Context, w *v1alpha1.Workspace, 
 	if created.Number == 0 {
 		f.storeErr = catalog.StoreProblem("writing a record", r.FencePendingCommits(ctx, w.Namespace, w.Status.StoreID))
 	}
-	f.head, f.headErr = r.ensureGeneration(ctx, w, created)
+	report := r.describePod(pod, w.Name, w.Status.Writer).report
+	f.head, f.headErr = r.ensureGeneration(ctx, w, created, report.Record)
 	if errors.Is(f.headErr, records.ErrConflict) {
 		return f, f.headErr
 	}

@@ -1,11 +1,13 @@
 package records
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path"
+	"sync"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
@@ -32,16 +34,40 @@ func (s Series) Head(ctx context.Context) (head Record, err error) {
 	return head, err
 }
 
+// Expecting returns a series whose Head reads the record with this number during its listing, which saves a round trip if
+// that is the head. Otherwise it costs a read. The record must have been committed, because NFS caches missing names.
+func (s Series) Expecting(number int64) Series {
+	s.expected = number
+	return s
+}
+
+// maxExpectedBytes is enough for a record with a few hundred checkpoints. A larger one is read again.
+const maxExpectedBytes = 128 << 10
+
+// listAndReadExpected returns the files of the directory, and the start of the expected record if that could be read.
+func (s Series) listAndReadExpected(ctx context.Context) (files []storage.Entry, expected []byte, err error) {
+	var read sync.WaitGroup
+	if remembered := numberOf(s.Session.get(s.Dir).file.Name); s.expected > remembered {
+		read.Go(func() {
+			content, _ := storage.ReadFile(ctx, s.Storage, s.recordPath(recordName(s.expected)), maxExpectedBytes)
+			expected = bytes.Clone(content) // a session may keep it
+		})
+	}
+	files, err = s.Storage.ListAll(ctx, path.Clean(s.Dir))
+	read.Wait()
+	return files, expected, err
+}
+
 // tryHead returns ErrConflict if a commit has come between its steps.
 func (s Series) tryHead(ctx context.Context) (Record, error) {
-	files, err := s.Storage.ListAll(ctx, path.Clean(s.Dir))
+	files, expected, err := s.listAndReadExpected(ctx)
 	if err != nil {
 		return Record{}, fmt.Errorf("listing the records: %w", err)
 	}
 	recordFiles := filesIn(files, recordsDir)
 	var head Record
 	if highest := highestOf(recordFiles); highest.Name != "" {
-		if head, err = s.readHighest(ctx, highest); err != nil {
+		if head, err = s.readHighest(ctx, highest, expected); err != nil {
 			return Record{}, err
 		}
 	}
@@ -101,19 +127,21 @@ func (s Series) checkIsHead(ctx context.Context, number int64) error {
 	return err
 }
 
-// readHighest reads the highest record of a listing.
+// readHighest reads the highest record of a listing, unless expected is all of its content.
 //
 // Two later commits may have deleted it meanwhile, and a late commit that has lost may have taken its name. That record
 // was never the head, which only another listing can rule out. A reader saves that request, because no commit on top of
 // such a record succeeds. But a writer acts on what it reads, and anyone does on a tombstone or on damage.
-func (s Series) readHighest(ctx context.Context, file storage.Entry) (Record, error) {
+func (s Series) readHighest(ctx context.Context, file storage.Entry, expected []byte) (_ Record, err error) {
 	number := numberOf(file.Name)
 	if content, isKnown := s.recall(file); isKnown {
 		return decode(content, number)
 	}
-	content, err := s.readFile(ctx, file)
-	if err != nil {
-		return Record{}, err
+	content := expected
+	if number != s.expected || int64(len(expected)) != file.Size {
+		if content, err = s.readFile(ctx, file); err != nil {
+			return Record{}, err
+		}
 	}
 	r, decodeErr := decode(content, number)
 	isWriter := s.Session != nil

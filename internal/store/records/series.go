@@ -63,6 +63,8 @@ type Series struct {
 	Cache  pack.DiskCache
 	// Session may be nil, which is as safe, but takes more requests.
 	Session *Session
+
+	expected int64 // see Expecting
 }
 
 func recordName(number int64) string { return fmt.Sprint(number, ".json") }
@@ -265,6 +267,7 @@ func (s Series) Sibling(id string) Series {
 // the first record itself.
 func (s Series) Recovered(writer string) Series {
 	s.Dir = path.Join(s.Dir, recoveredDir, writer)
+	s.expected = 0
 	return s
 }
 

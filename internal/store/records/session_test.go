@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"strings"
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -129,5 +130,36 @@ func TestSettlingOnAFullVolumeCancelsTheCommitsInProgress(t *testing.T) {
 	}
 	if err := abandoned.Commit(); err == nil {
 		t.Error("the abandoned commit has taken effect")
+	}
+}
+
+func TestAnExpectedHeadIsReadDuringTheListingAndAnyOtherAfterIt(t *testing.T) {
+	t.Parallel()
+	files := &storagetest.Memory{}
+	series := records.Series{Storage: files, Dir: dir}
+	var head records.Record
+	for range 3 {
+		head = mustCommit(t, series, head)
+	}
+	for expected, wantReads := range []int{1, 2, 2, 1, 2} {
+		reads := make(chan string, 2)
+		series.Storage = storagetest.Intercept(files, func(op storagetest.Op, name string, perform func() error) error {
+			if op == storagetest.Read {
+				reads <- name
+			} else if expected > 0 {
+				reads <- <-reads // the read must not wait for the listing
+			}
+			return perform()
+		})
+		got, err := series.Expecting(int64(expected)).Head(t.Context())
+		if err != nil || got.Number != head.Number || len(reads) != wantReads {
+			t.Errorf("expecting %d, %d reads have found the head %d: %v", expected, len(reads), got.Number, err)
+		}
+	}
+	head.Writer.Pod = strings.Repeat("x", 200_000)
+	head = mustCommit(t, records.Series{Storage: files, Dir: dir}, head)
+	series.Storage = files
+	if got, err := series.Expecting(head.Number).Head(t.Context()); err != nil || got.Writer != head.Writer {
+		t.Errorf("a large record is not read whole: %v", err)
 	}
 }

@@ -46,8 +46,9 @@ func (m *Manager) Mount(ctx context.Context, r Request) (overlay.Mount, error) {
 func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error) {
 	// A final save holds the copy's lock, and may hang on the store. This interrupts it.
 	w, err := m.takeBack(ctx, r)
+	hasReadHead := false
 	if err == nil && w != nil {
-		err = w.rewindIfDue(ctx)
+		hasReadHead, err = w.rewindIfDue(ctx)
 	}
 	if err != nil {
 		return overlay.Mount{}, err
@@ -71,7 +72,7 @@ func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error
 	case w.currentState() == Rewinding: // another call has just begun that
 		err = errRewindsFirst
 	default:
-		err = w.remount(ctx, r)
+		err = w.remount(ctx, r, hasReadHead)
 	}
 	if err != nil {
 		return overlay.Mount{}, err
@@ -115,9 +116,9 @@ func (w *workspace) releaseBeforeReopen(ctx context.Context) error {
 }
 
 // remount makes a copy with unsaved changes writable again. It requires the copy's lock.
-func (w *workspace) remount(ctx context.Context, r Request) error {
+func (w *workspace) remount(ctx context.Context, r Request, hasReadHead bool) error {
 	// An edit of the entry must not depend on the store. But after a reboot, the workspace may have been taken over.
-	if !w.copy.IsMounted() {
+	if !w.copy.IsMounted() && !hasReadHead {
 		_, headErr := w.readHead(ctx)
 		if _, err := w.manager.takeBack(ctx, r); err != nil {
 			return err

@@ -27,6 +27,12 @@ func (m *Manager) NoticeRecord(podUID, copyID string, record int64) {
 	w.wakeSaver()
 }
 
+func (w *workspace) lastNoticedRecord() int64 {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.noticedRecord
+}
+
 // scheduleRead makes the next read due after a delay. With the delay 0, the saver's next step reads.
 func (w *workspace) scheduleRead(delay time.Duration) {
 	now := w.manager.host.Clock.Now()

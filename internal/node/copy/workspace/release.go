@@ -5,8 +5,8 @@ import (
 	"errors"
 	"io/fs"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/copy/overlay"
+	"github.com/datalayer/node-mounts/internal/node/copy/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
@@ -57,11 +57,11 @@ func (w *workspace) finalize(ctx context.Context) error {
 	if readOnlyErr != nil {
 		kind = requestedSave
 	}
-	var checkpoint grant.Checkpoint
+	var head *stored.Head
 	layers, err := w.openLayersLocked(ctx)
 	if err == nil {
 		defer layers.Close()
-		checkpoint, err = w.save(ctx, &walkedLayers{Layers: layers, isStill: kind == finalSave}, kind, "")
+		head, err = w.save(ctx, &walkedLayers{Layers: layers, isStill: kind == finalSave}, kind, "")
 	}
 	switch {
 	case isUnwanted(err):
@@ -79,7 +79,7 @@ func (w *workspace) finalize(ctx context.Context) error {
 		return err
 	}
 	if stillLetGo := w.try(saved); stillLetGo && w.checkTakeover() == nil {
-		w.imageVersion = checkpoint.Digest
+		w.imageVersion = head.Checkpoint().Digest
 	}
 	return nil
 }

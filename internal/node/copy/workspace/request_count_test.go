@@ -57,7 +57,9 @@ func TestRoundTripsOfEachOperationDoNotDependOnTheNumberOfPacks(t *testing.T) {
 	var (
 		// A listing shows whether the head is still the record that the writer knows.
 		knownHead = []string{"list"}
-		otherHead = []string{"list", "read records", "list records"}
+		// The controller names the head that a writer does not know. These mounts lack that number, so only the first finds it.
+		namedHead = []string{"list + read records", "list records"}
+		otherHead = []string{"list + read records", "read records", "list records"}
 		commit    = []string{"list", "commit records", "delete records + list records"}
 		save      = slices.Concat(knownHead, []string{"commit packs"}, commit)
 	)
@@ -69,7 +71,7 @@ func TestRoundTripsOfEachOperationDoNotDependOnTheNumberOfPacks(t *testing.T) {
 				}
 			}
 			p := w.newNode().newPod("first")
-			want("the first mount", p.mustMount, otherHead, []string{"list", "commit records", "list records"})
+			want("the first mount", p.mustMount, namedHead, []string{"list", "commit records", "list records"})
 			for i := range packs {
 				p.mustWrite(fmt.Sprint(i))
 				w.must(p.save())
@@ -82,8 +84,8 @@ func TestRoundTripsOfEachOperationDoNotDependOnTheNumberOfPacks(t *testing.T) {
 			want("a periodic save", func() { w.advance(saveInterval) }, save)
 
 			request := w.requestRewind(target)
-			want("noticing a rewind", func() { p.announce(request) }, otherHead)
-			want("a rewind", p.mustMount, knownHead, knownHead, knownHead, commit, knownHead)
+			want("noticing a rewind", func() { p.announce(request) }, namedHead)
+			want("a rewind", p.mustMount, knownHead, commit)
 
 			p.mustWrite("final")
 			want("the final save and the release", p.revoke, save, commit)
@@ -100,7 +102,7 @@ func TestRoundTripsOfAPromotion(t *testing.T) {
 	inWorld(t, &sync.Map{}, func(w *world) {
 		p := w.openForPromotion()
 		p.announce(w.head().Number)
-		const save, readFork, storeMerged, complete = 5, 3, 5, 5
+		const save, readFork, storeMerged, complete = 5, 2, 5, 3
 		if trips := w.roundTripsOf(p.mustMount); len(trips) != save+readFork+storeMerged+complete {
 			w.Errorf("it takes the %d round trips %q", len(trips), trips)
 		}

@@ -15,35 +15,37 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/timing"
 )
 
-// rewindIfDue carries a pending rewind out, if the Pod no longer has the mount. It returns nil if the rewind has ended
+// rewindIfDue carries a pending rewind out, if the Pod no longer has the mount. It returns no error if the rewind has ended
 // in any way. The copy then has the content of the newest checkpoint, or its state says why it must not be mounted.
-func (w *workspace) rewindIfDue(ctx context.Context) error {
+// hasReadHead is true if it has found out whether the writer still holds the lock.
+func (w *workspace) rewindIfDue(ctx context.Context) (hasReadHead bool, err error) {
 	if !w.isRewindDue() {
-		return nil
+		return false, nil
 	}
 	timing.Reclassify(ctx, timing.Rewind)
 	endTurn, err := w.waitAheadOfPrunes(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer endTurn()
 	defer w.wakeSaver() // for the prune or the drop that was interrupted
 	if err := w.copy.Lock(ctx); err != nil {
-		return err
+		return false, err
 	}
 	defer w.copy.Unlock()
 	defer w.closeTarget()
 	defer func() { w.target = stored.Target{} }()
 	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })
+	var head *stored.Head
 	if w.currentState() == Unmounting {
-		if err := w.beginRewind(ctx); err != nil {
-			return err
+		if head, err = w.beginRewind(ctx); err != nil {
+			return false, err
 		}
 	}
 	if w.currentState() != Rewinding {
-		return nil
+		return false, nil
 	}
-	return w.finishRewind(ctx)
+	return true, w.finishRewind(ctx, head)
 }
 
 func (w *workspace) isRewindDue() bool {
@@ -53,52 +55,52 @@ func (w *workspace) isRewindDue() bool {
 	return isUnmounted || w.state == Rewinding
 }
 
-// beginRewind leads to Rewinding, or else fails the rewind and leaves the copy as it is.
-func (w *workspace) beginRewind(ctx context.Context) error {
+// beginRewind leads to Rewinding and returns the head, or else fails the rewind and leaves the copy as it is.
+func (w *workspace) beginRewind(ctx context.Context) (*stored.Head, error) {
 	pending, _ := w.currentRequests()
-	err := w.saveAndVerify(ctx)
+	head, err := w.saveAndVerify(ctx)
 	switch {
 	case ctx.Err() != nil:
-		return ctx.Err()
+		return nil, ctx.Err()
 	case err != nil:
 		w.failRewind(pending.Rewind, err)
 	default:
 		w.try(presentSaved) // unless the rewind has ended meanwhile
 	}
-	return nil
+	return head, nil
 }
 
 // saveAndVerify stores the present state, and then reads all that the rewind will need from the store. A damaged pack can
-// have chunks of both states, and then only the copy has the present one.
-func (w *workspace) saveAndVerify(ctx context.Context) error {
+// have chunks of both states, and then only the copy has the present one. It returns the head.
+func (w *workspace) saveAndVerify(ctx context.Context) (*stored.Head, error) {
 	err := w.copy.MakeReadOnly(ctx)
 	if errors.Is(err, overlay.ErrBusy) {
-		return &BusyError{Reason: "a process that could not be identified has a file open for writing"}
+		return nil, &BusyError{Reason: "a process that could not be identified has a file open for writing"}
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := w.savePresent(ctx); err != nil {
-		return fmt.Errorf("saving the present state: %w", err)
+	head, err := w.savePresent(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("saving the present state: %w", err)
 	}
-	head, err := w.readHead(ctx)
-	if err != nil || w.currentState() != Unmounting {
-		return err
+	if w.currentState() != Unmounting {
+		return head, nil
 	}
 	w.content = head.Checkpoint()
 	if head, err = w.prepareTarget(ctx, head); err != nil {
-		return err
+		return nil, err
 	}
 	timing.Enter(ctx, timing.Verify)
 	layers, err := w.copy.OpenForSave(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer layers.Close()
 	if err := w.openTarget(head, w.target.Checkpoint()).Verify(ctx, layers); err != nil {
-		return fmt.Errorf("checking the files to restore: %w", err)
+		return nil, fmt.Errorf("checking the files to restore: %w", err)
 	}
-	return nil
+	return head, nil
 }
 
 // prepareTarget sets w.target for head's pending rewind, and returns a head whose packs contain that.
@@ -120,23 +122,31 @@ func (w *workspace) prepareTarget(ctx context.Context, head *stored.Head) (_ *st
 	return head, err
 }
 
-func (w *workspace) savePresent(ctx context.Context) error {
+func (w *workspace) savePresent(ctx context.Context) (*stored.Head, error) {
 	layers, err := w.copy.OpenForSave(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer layers.Close()
-	_, err = w.save(ctx, layers, finalSave, "")
-	return err
+	return w.save(ctx, layers, finalSave, "")
 }
 
 // finishRewind ends Rewinding. It can be repeated from any step, also by another agent. The rewind is committed only when
 // the copy has the target, so whatever fails before leaves the present state as the newest checkpoint.
-func (w *workspace) finishRewind(ctx context.Context) error {
+//
+// head is the result of beginRewind, or nil. That commit notices what has happened since, such as an abort.
+func (w *workspace) finishRewind(ctx context.Context, head *stored.Head) (err error) {
 	if err := w.copy.MarkRewinding(); err != nil {
 		return err
 	}
-	head, err := w.readFencedHead(ctx)
+	if head == nil || w.isReadDue() {
+		head, err = w.readHead(ctx)
+	} else {
+		w.noteHead(head) // the commit of a promotion's packs may have found other requests
+	}
+	if err == nil {
+		head, err = w.fence(ctx, head)
+	}
 	if err == nil && w.mustRewind() {
 		head, err = w.applyRewind(ctx, head)
 	}

@@ -50,7 +50,7 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 	case !state.hasContent():
 		return grant.Checkpoint{}, overlay.ErrDiscarded
 	}
-	checkpoint, err := w.saveWhileWritable(ctx, requestedSave, note)
+	head, err := w.saveWhileWritable(ctx, requestedSave, note)
 	err = w.report(ctx, err)
 	pending, _ := w.currentRequests()
 	mayHaveInterruptedDrop := pending.Drop != 0
@@ -68,7 +68,7 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.
 		return grant.Checkpoint{}, err
 	}
 	w.observe(ctx)
-	return checkpoint, nil
+	return head.Checkpoint(), nil
 }
 
 // saveAutomatically is observed only if it has added a checkpoint. Only the saver calls it, with the workspace's turn.
@@ -88,19 +88,19 @@ func (w *workspace) saveAutomatically(ctx context.Context) error {
 
 // saveWhileWritable saves a copy that the Pod may be using. It holds the copy's lock only while it opens the layers, so
 // that a store that hangs delays no remount. It requires the workspace's turn.
-func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind, note string) (grant.Checkpoint, error) {
+func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind, note string) (*stored.Head, error) {
 	endSaving := w.noteSaving()
 	defer endSaving()
 	layers, err := w.openLayers(ctx)
 	if err != nil {
-		return grant.Checkpoint{}, err
+		return nil, err
 	}
-	checkpoint, err := w.save(ctx, layers, kind, note)
+	head, err := w.save(ctx, layers, kind, note)
 	layers.Close() // this notices a failed filesystem
 	if err != nil && w.copy.HasFailed() && !layers.Stack().Salvage {
-		return grant.Checkpoint{}, errFailed
+		return nil, errFailed
 	}
-	return checkpoint, err
+	return head, err
 }
 
 func (w *workspace) openLayers(ctx context.Context) (stored.Layers, error) {
@@ -120,12 +120,12 @@ func (w *workspace) openLayersLocked(ctx context.Context) (stored.Layers, error)
 	return layers, nil
 }
 
-// save commits what has changed since the store's newest checkpoint, and returns the newest checkpoint afterwards. It
-// requires the workspace's turn.
-func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKind, note string) (grant.Checkpoint, error) {
+// save commits what has changed since the store's newest checkpoint, and returns the head afterwards. That is nil after
+// a periodic save that has not needed the store. It requires the workspace's turn.
+func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKind, note string) (*stored.Head, error) {
 	endTurn, err := w.waitForPod(ctx)
 	if err != nil {
-		return grant.Checkpoint{}, err
+		return nil, err
 	}
 	defer endTurn()
 	o := stored.SaveOptions{ReadOnly: kind == finalSave, Note: note, Automatic: kind == periodicSave}
@@ -140,7 +140,7 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 		changed, err := compare(ctx) // the second call returns the same result
 		isIdle := err == nil && changed == 0 && kind == periodicSave
 		if isIdle && !w.isReadDue() {
-			return grant.Checkpoint{}, nil
+			return nil, nil
 		}
 	}
 	head, headErr := w.readFencedHead(ctx)
@@ -150,21 +150,21 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 	case unchanged && headErr == nil:
 		w.markSaved()
 		if kind != requestedSave { // the next lock or rewind removes the mark of an automatic checkpoint
-			return head.Checkpoint(), nil
+			return head, nil
 		}
 		return w.markRequested(ctx, head, note)
 	case unchanged && parentIsCertain && kind == periodicSave:
-		return grant.Checkpoint{}, nil
+		return nil, nil
 	}
 	w.reportUnsaved()
 	if headErr != nil {
-		return grant.Checkpoint{}, headErr
+		return nil, headErr
 	}
 	if compareErr != nil {
-		return grant.Checkpoint{}, fmt.Errorf("looking for changes: %w", compareErr)
+		return nil, fmt.Errorf("looking for changes: %w", compareErr)
 	}
 	if w.isStillFull(ctx, changed) {
-		return grant.Checkpoint{}, storage.ErrFull
+		return nil, storage.ErrFull
 	}
 	o.Changes = changed
 	return w.commit(ctx, head, layers, o)
@@ -172,20 +172,20 @@ func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKin
 
 // saveInOneWalk skips the comparison, because a caller usually has changes and the capture finds them too. It compares
 // only to avoid a needless recovered workspace, or an error from a freeze that had nothing to save.
-func (w *workspace) saveInOneWalk(ctx context.Context, layers stored.Layers, o stored.SaveOptions) (grant.Checkpoint, error) {
+func (w *workspace) saveInOneWalk(ctx context.Context, layers stored.Layers, o stored.SaveOptions) (*stored.Head, error) {
 	w.reportUnsaved()
 	head, err := w.readFencedHead(ctx)
 	if err != nil {
-		return grant.Checkpoint{}, err
+		return nil, err
 	}
 	isUnchanged := func() bool {
 		changed, err := w.newComparison(layers)(ctx)
 		return err == nil && changed == 0
 	}
 	if hasNothingToRecover := head.IsSuperseded() && isUnchanged(); !hasNothingToRecover {
-		checkpoint, err := w.commit(ctx, head, layers, o)
+		saved, err := w.commit(ctx, head, layers, o)
 		if !isFreezeError(err) || !isUnchanged() {
-			return checkpoint, err
+			return saved, err
 		}
 	}
 	w.markSaved()
@@ -224,7 +224,7 @@ func (w *workspace) newComparison(layers stored.Layers) func(context.Context) (i
 }
 
 // commit stores the changes on top of head.
-func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored.Layers, o stored.SaveOptions) (grant.Checkpoint, error) {
+func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored.Layers, o stored.SaveOptions) (*stored.Head, error) {
 	timing.Enter(ctx, timing.Capture)
 	o.Progress = w.reportProgress(grant.Progress{})
 	saved, err := head.Save(ctx, layers, o)
@@ -233,35 +233,35 @@ func (w *workspace) commit(ctx context.Context, head *stored.Head, layers stored
 		w.noteFull(ctx, layers)
 	}
 	if err != nil {
-		return grant.Checkpoint{}, err
+		return nil, err
 	}
 	if saved.Number() != head.Number() {
 		w.noteSave(saved)
 	}
 	w.markSaved()
 	if o.Automatic || o.ReadOnly {
-		return saved.Checkpoint(), nil
+		return saved, nil
 	}
 	return w.markRequested(ctx, saved, o.Note) // the files may have turned out equal to an automatic checkpoint
 }
 
-// markRequested ends a requested save whose content is the newest checkpoint of head, and returns its result.
-func (w *workspace) markRequested(ctx context.Context, head *stored.Head, note string) (grant.Checkpoint, error) {
+// markRequested ends a requested save whose content is the newest checkpoint of head, and returns the head afterwards.
+func (w *workspace) markRequested(ctx context.Context, head *stored.Head, note string) (*stored.Head, error) {
 	next, err := head.MarkRequested(ctx, note)
 	if errors.Is(err, storage.ErrFull) && !head.Record().NeedsNote(note) { // a full volume must not prevent an export
-		return head.Checkpoint(), nil
+		return head, nil
 	}
 	if err != nil {
-		return grant.Checkpoint{}, err
+		return nil, err
 	}
-	if next.Number() == head.Number() {
-		return head.Checkpoint(), nil
+	if next.Number() != head.Number() {
+		w.noteSave(next)
 	}
-	return w.noteSave(next), nil
+	return next, nil
 }
 
-// noteSave follows the commit of a checkpoint, and returns that.
-func (w *workspace) noteSave(head *stored.Head) grant.Checkpoint {
+// noteSave follows the commit of a checkpoint.
+func (w *workspace) noteSave(head *stored.Head) {
 	w.mayNeedPrune = head.NeedsPrune()
 	checkpoint := head.Checkpoint()
 	var code grant.Code
@@ -273,7 +273,6 @@ func (w *workspace) noteSave(head *stored.Head) grant.Checkpoint {
 	w.markSaved()
 	w.manager.count(&w.manager.counts.Saves, nil)
 	w.noteRequests(head)
-	return checkpoint
 }
 
 // readHead returns the record on top of which the copy's next save goes. This is where a takeover and a
@@ -286,7 +285,9 @@ func (w *workspace) readHead(ctx context.Context) (_ *stored.Head, err error) {
 			w.scheduleRead(0)
 		}
 	}()
-	head, err := w.manager.cfg.Store.Head(ctx, w.writer())
+	writer := w.writer()
+	writer.KnownRecord = w.lastNoticedRecord()
+	head, err := w.manager.cfg.Store.Head(ctx, writer)
 	if err != nil {
 		return nil, err
 	}
@@ -314,6 +315,11 @@ func (w *workspace) readFencedHead(ctx context.Context) (*stored.Head, error) {
 	if err != nil {
 		return nil, err
 	}
+	return w.fence(ctx, head)
+}
+
+// fence makes no request if the node has seen its last commit succeed.
+func (w *workspace) fence(ctx context.Context, head *stored.Head) (*stored.Head, error) {
 	fenced, err := head.FencePendingCommits(ctx)
 	if err != nil {
 		return nil, err

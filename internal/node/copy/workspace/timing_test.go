@@ -38,7 +38,7 @@ func TestThePhasesAndWalksOfEachOperation(t *testing.T) {
 		p.mustWrite("periodic")
 		want("save, 2 walks: queue compare head capture commit", func() { w.advance(saveInterval) })
 		p.announce(w.requestRewind(target))
-		want("rewind, 4 walks: queue compare head verify head restore commit head attach", p.mustMount)
+		want("rewind, 4 walks: queue compare head verify restore commit attach", p.mustMount)
 		p.mustWrite("final")
 		want("release, 2 walks: queue compare head capture commit detach commit detach", p.revoke)
 		want("mount, 0 walks: queue head prepare commit attach", p.mustMount)
