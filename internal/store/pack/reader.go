@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"io/fs"
 	"iter"
 	"slices"
@@ -19,13 +18,10 @@ import (
 // is safe for concurrent use. It takes 48 bytes of Dir.Tables for each chunk (see MaxChunks), and 4 MiB of the heap for a
 // cache. If it reads much without a Dir.Cache, it also takes up to 128 MiB of that disk.
 type Reader struct {
-	dir    Dir
-	packs  []openPack
-	byName map[string]int
-	// locations starts with those of the valid entries, sorted. The seed keeps a tenant from choosing their hashes.
-	locations *table.Array[location]
-	valid     int
-	seed      maphash.Seed
+	dir       Dir
+	packs     []openPack
+	byName    map[string]int
+	locations *locations
 	cache     cache
 	local     *localPacks
 	ahead     *readAhead
@@ -44,19 +40,6 @@ type openPack struct {
 	unconfirmed *confirmation
 }
 
-// location is a hash of a digest, the number of a pack and that of its entry, from the highest bits to the lowest.
-type location uint64
-
-const (
-	entryBits = 16 // for MaxPackChunks
-	packBits  = 20
-	maxPacks  = 1 << packBits
-	placeMask = 1<<(packBits+entryBits) - 1
-)
-
-func (l location) pack() int  { return int(l & placeMask >> entryBits) }
-func (l location) entry() int { return int(l & (1<<entryBits - 1)) }
-
 // Open reads the indexes of the packs. A pack that is missing or truncated is no error: the Reader lacks its chunks.
 // Errors: ErrDamaged if there are more than MaxChunks, and those of the storage.
 func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
@@ -66,7 +49,7 @@ func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
 	if dir.CacheUse == Bypass {
 		dir.Cache = nil
 	}
-	r := &Reader{dir: dir, byName: map[string]int{}, seed: maphash.MakeSeed(), local: newLocalPacks(dir)}
+	r := &Reader{dir: dir, byName: map[string]int{}, local: newLocalPacks(dir)}
 	r.cache.readRange = r.readWindow
 	for _, p := range packs {
 		if _, isRepeated := r.byName[p.Name]; !isRepeated {
@@ -79,7 +62,7 @@ func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
 		r.Close()
 		return nil, err
 	}
-	r.sortLocations()
+	r.locations = newLocations(dir.Tables, r.packs)
 	return r, nil
 }
 
@@ -158,36 +141,11 @@ func (p Pack) likelyTreeBytes() int64 {
 	return min(max(p.Chunks*perChunk, minWindow), maxHeldBytes, p.indexOffset())
 }
 
-func (r *Reader) sortLocations() {
-	entries := 0
-	for _, p := range r.packs {
-		entries += p.index.len()
-	}
-	r.locations = table.NewArray[location](r.dir.Tables, entries)
-	for number, p := range r.packs {
-		for i := range p.index.len() {
-			if e := p.index.at(i); p.contains(e) {
-				r.locations.Set(r.valid, r.hash(e.digest)|location(number)<<entryBits|location(i))
-				r.valid++
-			}
-		}
-	}
-	r.locations.Use(func(all []location) { slices.Sort(all[:r.valid]) })
-}
-
-func (r *Reader) hash(d Digest) location { return location(maphash.Bytes(r.seed, d[:])) &^ placeMask }
-
 // copies yields each place where a chunk is stored. There are several after damage has been healed.
 func (r *Reader) copies(d Digest) iter.Seq2[location, entry] {
 	return func(yield func(location, entry) bool) {
-		hash := r.hash(d)
-		var first int
-		r.locations.Use(func(all []location) { first, _ = slices.BinarySearch(all[:r.valid], hash) })
-		for i := first; i < r.valid; i++ {
-			l := r.locations.Get(i)
-			if l&^placeMask != hash {
-				return
-			}
+		var room [4]location
+		for _, l := range r.locations.appendMatches(room[:0], d) {
 			e := r.packs[l.pack()].index.at(l.entry())
 			if e.digest == d && !yield(l, e) {
 				return
@@ -226,7 +184,7 @@ func (r *Reader) MayHaveLosses() bool {
 		}
 		chunks += r.packs[i].Chunks
 	}
-	return chunks != int64(r.valid)
+	return chunks != int64(r.locations.count)
 }
 
 // Get implements Source. It tries every copy of the chunk. If a pack has been deleted since Open, its chunks are

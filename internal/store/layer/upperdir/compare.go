@@ -23,7 +23,7 @@ func Changes(ctx context.Context, s Stack, dir string, parent pack.Digest) (chan
 // measure returns the estimate of what has changed. chunks is that of a comparison.
 func measure(ctx context.Context, s Stack, x *index, chunks pack.Sink) (changed int64, _ error) {
 	return orWalking(s, func(s Stack) (int64, error) {
-		c := &comparison{upper: newUpper(s), index: x, chunks: chunks, isUnchanged: s.scan(ctx, x)}
+		c := &comparison{upper: newUpper(s), index: x, chunks: chunks, survey: x.survey(s.scan(ctx, x))}
 		err := c.run(ctx, func(*format.Entry) error { return nil })
 		return c.changed, err
 	})
@@ -35,10 +35,9 @@ type comparison struct {
 	index *index // may be nil
 	// chunks, unless it is nil, must contain the content of a file for its record to count.
 	chunks pack.Sink
-	// isUnchanged, unless it is nil, lets the walk skip directories.
-	isUnchanged isUnchangedFunc
+	// survey has the directories that the walk skips.
+	survey survey
 
-	survey   survey
 	previous records
 	// keepsLower is true for a directory that is merged with the same lower directories as in the index.
 	keepsLower format.Parents[bool]
@@ -53,12 +52,9 @@ type comparison struct {
 // those that have changed. visit may turn format.Skipped into format.Unchanged, to get the entries of that directory.
 //
 // Errors: also format.ErrLinksChanged.
-func (c *comparison) run(ctx context.Context, visit format.Sink) (err error) {
-	if c.survey, err = c.index.survey(c.isUnchanged); err != nil {
-		return err
-	}
+func (c *comparison) run(ctx context.Context, visit format.Sink) error {
 	c.previous = c.index.records()
-	err = c.upper.walk(ctx, func(e *format.Entry) error {
+	err := c.upper.walk(ctx, func(e *format.Entry) error {
 		if err := c.compare(e); err != nil {
 			return err
 		}

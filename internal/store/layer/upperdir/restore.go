@@ -82,10 +82,10 @@ func newRestorer(ctx context.Context, t layer.Tree, s Stack, o RestoreOptions) (
 	r := &restorer{RestoreOptions: o, stack: s, tree: tree, owner: format.NewOwnerMap(tree.Header, o.Owner)}
 	r.index = openNewestIndex(o.IndexDir, s.Tables)
 	// With another owner, a listing that equals the disk's describes other files.
-	if tree.Header.Owner == o.Owner && o.OnDamage == nil {
-		r.isUnchanged = s.scan(ctx, r.index)
+	if tree.Header.Owner != o.Owner || o.OnDamage != nil {
+		return r, nil
 	}
-	if err := r.findChangingLinks(ctx); err != nil {
+	if err := r.findSkippable(ctx); err != nil {
 		r.index.close()
 		return nil, err
 	}

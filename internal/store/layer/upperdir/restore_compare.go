@@ -51,10 +51,7 @@ func (r *restorer) compare(ctx context.Context, report differences) error {
 		return wanted.Err
 	}
 
-	c := &comparison{upper: newUpper(r.stack), index: r.index}
-	if r.isUnchanged != nil {
-		c.isUnchanged = r.maySkip
-	}
+	c := &comparison{upper: newUpper(r.stack), index: r.index, survey: r.survey}
 	var omittedErr error
 	c.upper.omitted = func(path string, why layer.Reason) {
 		if why == layer.PathTooLong && omittedErr == nil { // the walk has no entry for it

@@ -91,9 +91,9 @@ type restorer struct {
 	tree  *format.Reader
 	owner format.OwnerMap
 	index *index // may be nil
-	// isUnchanged is nil if the restore visits every entry.
-	isUnchanged isUnchangedFunc
-	links       changingLinks
+	// survey is the zero value if the restore visits every entry.
+	survey survey
+	links  changingLinks
 	// kept has the entries that the directory has already, by the digests of their keys.
 	kept  *table.Map[pack.Digest, keptEntry]
 	files fileWriters

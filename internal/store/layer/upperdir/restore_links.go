@@ -31,24 +31,30 @@ func (l changingLinks) change(number uint32) error {
 	return nil
 }
 
-// findChangingLinks sets r.links by a comparison that changes nothing, if the restore can skip any name of a link.
-func (r *restorer) findChangingLinks(ctx context.Context) error {
-	found, err := r.index.survey(r.isUnchanged)
-	if err != nil || !found.hasLinks {
-		return err
+// findSkippable sets r.survey to the directories that a restore leaves alone if the wanted tree has an equal listing. If any
+// of them can have the name of a link, it sets r.links by a comparison that changes nothing.
+func (r *restorer) findSkippable(ctx context.Context) error {
+	isUnchanged := r.stack.scan(ctx, r.index)
+	if isUnchanged == nil {
+		return nil
 	}
-	r.links.numbers = table.NewMap[uint32, struct{}](r.stack.Tables)
-	err = r.compare(ctx, differences{
+	changing := table.NewMap[uint32, struct{}](r.stack.Tables)
+	maySkip := func(f *frame) bool {
+		isRelinked := f.has(frameLink) && changing.Has(f.link.Number)
+		return isUnchanged(f) && !isRelinked && !f.has(frameMayHaveOrigin)
+	}
+	if r.survey = r.index.survey(maySkip); !r.survey.hasLinks {
+		return nil
+	}
+	r.links.numbers = changing
+	err := r.compare(ctx, differences{
 		equal:   func(*format.Entry, keptEntry) error { return nil },
 		extra:   func(*format.Entry) error { return nil },
 		missing: r.newSizeCheck(),
 	})
 	r.links.isComplete = true
+	if changing.Len() > 0 {
+		r.survey = r.index.survey(maySkip)
+	}
 	return err
-}
-
-// maySkip reports whether a restore would leave an entry alone, if the wanted tree has an equal listing.
-func (r *restorer) maySkip(f *frame) bool {
-	isRelinked := f.has(frameLink) && r.links.changes(f.link.Number)
-	return r.isUnchanged(f) && !isRelinked && !f.has(frameMayHaveOrigin)
 }

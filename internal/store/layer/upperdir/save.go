@@ -89,7 +89,7 @@ type saver struct {
 }
 
 func (s *saver) newComparison(ctx context.Context) *comparison {
-	return &comparison{upper: newUpper(s.stack), index: s.index, chunks: s.sink, isUnchanged: s.stack.scan(ctx, s.index)}
+	return &comparison{upper: newUpper(s.stack), index: s.index, chunks: s.sink, survey: s.index.survey(s.stack.scan(ctx, s.index))}
 }
 
 // measure completes s.Changes.

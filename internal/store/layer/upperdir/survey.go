@@ -61,10 +61,10 @@ type span struct {
 	hasLinks bool
 }
 
-// survey reads all frames. isUnchanged may be nil.
-func (x *index) survey(isUnchanged isUnchangedFunc) (survey, error) {
+// survey reads all frames. It returns the zero value if isUnchanged is nil, or after an error, which the walk then meets too.
+func (x *index) survey(isUnchanged isUnchangedFunc) survey {
 	if isUnchanged == nil {
-		return survey{}, nil
+		return survey{}
 	}
 	type openDir struct {
 		start                int64
@@ -92,7 +92,10 @@ func (x *index) survey(isUnchanged isUnchangedFunc) (survey, error) {
 		parent.hasChanged = parent.hasChanged || dir.hasChanged
 		parent.hasLinks = parent.hasLinks || dir.hasLinks
 	}
-	return survey{spans: spans, hasLinks: dirs[0].hasLinks}, r.err
+	if r.err != nil {
+		return survey{}
+	}
+	return survey{spans: spans, hasLinks: dirs[0].hasLinks}
 }
 
 // spanOf takes an entry that is as its record in the index.
