@@ -1,0 +1,196 @@
+package agent_test
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/layer/upperdir"
+	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
+	"github.com/datalayer/node-mounts/test/mutator"
+	"github.com/datalayer/node-mounts/test/soak"
+)
+
+// mustEqualFullSave saves the Pod's only workspace, which has no lower layer. It compares the checkpoint with a save that
+// has no index, and so reads every file.
+func mustEqualFullSave(p *agenttest.Pod, after string) {
+	t := p.N.T
+	t.Helper()
+	saved := mustSave(p, "w").Newest().Root
+	header, err := layer.ReadHeader(t.Context(), openStored(p.N, workspaceRef).Changes)
+	must(t, err)
+
+	upper, err := beneath.OpenRoot(copyDir(p) + "/disk/upper")
+	must(t, err)
+	defer upper.Close()
+	base, err := beneath.OpenRoot(t.TempDir())
+	must(t, err)
+	defer base.Close()
+	options := upperdir.SaveOptions{Header: layer.Header{Base: header.Base, Owner: header.Owner}}
+	full, err := upperdir.Save(t.Context(), &packtest.Memory{}, upperdir.Stack{Upper: upper, Base: base}, options)
+	if must(t, err); full.Root != saved {
+		t.Fatalf("after %s, a full save has %+v, and the checkpoint %s has %+v", after, full, saved, header)
+	}
+}
+
+//soak:also workspaces
+func TestCheckpointsEqualFullSavesAfterKillsPowerCutsAndResizes(t *testing.T) {
+	t.Parallel()
+	for seed := range soak.Size(uint64(1), 12) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { disturbSaves(t, rand.New(rand.NewPCG(seed, 11))) })
+	}
+}
+
+func disturbSaves(t *testing.T, random *rand.Rand) {
+	t.Helper()
+	n := agenttest.NewNode(t)
+	n.StopAgent()
+	root, claim := mountExt4(t, n.Root, soak.Size("1G", "40G")), mountExt4(t, n.SharedVolume, "256M")
+	p, m := enableCopyOnWrite(n).RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	change := func(p *agenttest.Pod, count int) {
+		changes := mutator.Mutator{Rand: random, Root: p.VolumePath() + "/w", Scope: mutator.Unprivileged}
+		for range count {
+			changes.Mutate()
+		}
+	}
+	startSave := func() {
+		p.RequestSave(mountedCopy(p, "w").ID)
+		p.Reconcile()
+		for range random.IntN(40) { // to any of its steps
+			headOf(n)
+		}
+	}
+	sizes, forks := soak.Size([]int64{200}, []int64{200, 9000, 17000}), 0
+	steps := []struct {
+		name string
+		run  func()
+	}{
+		{"a change", func() {}},
+		{"a rewind", func() {
+			kept := headOf(n).Checkpoints
+			mustRewind(p, kept[random.IntN(len(kept))].Number)
+		}},
+		{"a promotion", func() {
+			forks++
+			other, fork := n.RunningPod(fmt.Sprint("fork", forks)), forkFrom(n, m, fmt.Sprint("fork@f", forks))
+			mustMount(other, fork)
+			change(other, 3)
+			want := describeTree(other, "w")
+			mustSave(other, "w")
+			suspend(other)
+			terminate(n, other)
+			must(t, other.Ctr.Stop())
+			tearDown(t, other)
+			n.API.Delete(other.UID)
+			mustPromote(p, fork)
+			mustHaveTree(p, "w", want)
+		}},
+		{"a restart during a save", func() { startSave(); n.Restart(); mustMount(p, m) }},
+		{"a power cut during a save", func() {
+			startSave()
+			claim.cutPower()
+			root.cutPower()
+			rebootDisks(t, p, root, claim)
+			startAgain(p)
+		}},
+		{"a resize", func() {
+			if len(sizes) > 0 {
+				m.Size, sizes = sizes[0]*mebibyte, sizes[1:]
+			}
+			mustMount(p, m)
+		}},
+		{"a resume", func() { suspend(p); mustMount(p, m) }},
+	}
+	change(p, 100)
+	mustEqualFullSave(p, "the first changes")
+	for range soak.Size(1, 4) {
+		for _, i := range random.Perm(len(steps)) {
+			change(p, 3)
+			steps[i].run()
+			mustEqualFullSave(p, steps[i].name)
+			change(p, 3)
+			mustEqualFullSave(p, "the changes that follow "+steps[i].name)
+		}
+	}
+	suspend(p)
+	if missed := operationsWith(n, "scan", "failure"); missed > 0 {
+		t.Errorf("%v walks have found what the scan has missed", missed)
+	}
+}
+
+// requestsOfATurn returns the number of the node's requests to the store in each call, after a change of one line.
+func requestsOfATurn(t *testing.T, packages int) map[string]int {
+	t.Helper()
+	n := agenttest.NewNode(t)
+	var mu sync.Mutex // guards requests
+	var requests []string
+	n.InterceptStore(func(op storagetest.Op, name string, perform func() error) error {
+		isRequest := !slices.Contains([]storagetest.Op{storagetest.Create, storagetest.Write, storagetest.Abort}, op) // a file takes one
+		if isRequest && !strings.Contains(name, inquiry.Dir) {                                                        // the node lists those on a timer
+			mu.Lock()
+			requests = append(requests, fmt.Sprint(op, " ", name))
+			mu.Unlock()
+		}
+		return perform()
+	})
+	counts := map[string]int{}
+	count := func(call string, run func()) {
+		mu.Lock()
+		requests = nil
+		mu.Unlock()
+		run()
+		mu.Lock()
+		defer mu.Unlock()
+		counts[call] = len(requests)
+		t.Logf("%s among %d packages:\n%s", call, packages, strings.Join(requests, "\n"))
+	}
+	p, other, m := enableCopyOnWrite(n).RunningPod("parent"), n.RunningPod("fork"), workspaceOf(n, scratch("w"))
+	m.Size = 128 * mebibyte
+	mustMount(p, m)
+	for i := range packages {
+		dir := filepath.Join(p.VolumePath(), "w/node_modules", fmt.Sprint(i), "lib")
+		must(t, os.MkdirAll(dir, 0o755))
+		must(t, os.WriteFile(dir+"/index.js", randomBytes(1000), 0o644))
+	}
+	mustSave(p, "w")
+	mustMount(other, forkFrom(n, m, "earlier@f1"))
+	suspend(other)
+	awaitUnread(n, 1)
+	write(p, "w/main", "good")
+	good := mustSave(p, "w").Newest().Number
+	write(p, "w/main", "better")
+	count("checkpoint", func() { mustSave(p, "w") })
+	var fork grant.Mount
+	count("fork", func() { fork = forkFrom(n, m, "fork@f2"); mustMount(other, fork) })
+	write(other, "w/main", "best")
+	mustSave(other, "w")
+	count("promotion", func() { mustPromote(p, fork) })
+	mustRead(p, "w/main", "best")
+	write(p, "w/main", "bad")
+	count("rewind", func() { mustRewind(p, good) })
+	mustRead(p, "w/main", "good")
+	return counts
+}
+
+func TestTenTimesTheFilesAddNoRequestToATurn(t *testing.T) {
+	t.Parallel()
+	want := map[string]int{"checkpoint": 6, "fork": 8, "promotion": 19, "rewind": 17}
+	for _, packages := range []int{400, 4000} { // a rewind also reads the index of a pack with fewer than 1,024 chunks
+		if got := requestsOfATurn(t, packages); !maps.Equal(got, want) {
+			t.Errorf("among %d packages, the requests are %v, want %v", packages, got, want)
+		}
+	}
+}
