@@ -18,17 +18,16 @@ import (
 
 // copiesScale is how much is measured of writable copies.
 type copiesScale struct {
-	large      repositorySize
-	rounds     int // of everything that takes about a second
-	grants     int // of each kind, per round
-	largeBytes int // the changes in large files
+	large  repositorySize
+	rounds int // of everything that takes about a second
+	grants int // of each kind, per round
 }
 
 func newCopiesScale() copiesScale {
 	if testing.Short() {
-		return copiesScale{large: repositorySize{name: "large", files: 300, bytes: 1_500_000}, rounds: 1, grants: 2, largeBytes: 20e6}
+		return copiesScale{large: repositorySize{name: "large", files: 300, bytes: 1_500_000}, rounds: 1, grants: 2}
 	}
-	return copiesScale{large: repositorySize{name: "large", files: 10_000, bytes: 50_000_000}, rounds: 5, grants: 6, largeBytes: 100e6}
+	return copiesScale{large: repositorySize{name: "large", files: 10_000, bytes: 50_000_000}, rounds: 5, grants: 6}
 }
 
 // copiesResult is what writable copies cost.

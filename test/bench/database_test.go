@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -34,27 +35,76 @@ func (w *storeWorld) measureDatabase(out *storeResult) {
 	c := w.mountComparedWorkspace()
 	rows := w.storeScale.rows
 	database := filepath.Join(c.dir, "app.db")
-	w.run("", "sqlite3", database, fmt.Sprintf(`CREATE TABLE t(id INTEGER PRIMARY KEY, body TEXT);
-		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i < %d) INSERT INTO t SELECT i, %s FROM n`, rows, rowBody))
-	out.databaseBytes = w.fileSizes(database)[database]
+	out.databaseBytes = w.createDatabase(database, rows)
 	out.firstDatabase = c.storeThreeWays("SQLite, first save")
 	w.run("", "sqlite3", database, fmt.Sprintf("UPDATE t SET body = %s WHERE id %% %d = 0", rowBody, rows/10))
 	out.rows = c.storeThreeWays("ten changed rows")
 
 	for range w.storeScale.rounds {
-		out.quietPause = append(out.quietPause, w.longestCommit(database, func() { w.save(c.pod) }))
+		out.quietPause = append(out.quietPause, w.longestCommit(database, rows, func() { w.save(c.pod) }))
 	}
 	besideNeighbour(w.b, w.agent.cmd.Process.Pid, func() {
 		for range w.storeScale.rounds {
-			longest := w.longestCommit(database, func() { out.busySave = append(out.busySave, w.save(c.pod)) })
+			longest := w.longestCommit(database, rows, func() { out.busySave = append(out.busySave, w.save(c.pod)) })
 			out.busyPause = append(out.busyPause, longest)
 		}
 	})
 	must(w.b, c.pod.clear())
 }
 
+// createDatabase returns the size of the file.
+func (w *copiesWorld) createDatabase(database string, rows int) int64 {
+	w.b.Helper()
+	w.run("", "sqlite3", database, fmt.Sprintf(`CREATE TABLE t(id INTEGER PRIMARY KEY, body TEXT);
+		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i < %d) INSERT INTO t SELECT i, %s FROM n`, rows, rowBody))
+	return w.fileSizes(database)[database]
+}
+
+// busyResult describes the automatic saves of a large workspace whose database is being written.
+type busyResult struct {
+	files              int
+	databaseBytes      int64
+	intervals          samples // from one checkpoint to the next
+	longestCommit, cpu time.Duration
+}
+
+// measureBusyWorkspace uses the default interval, which grows if a save is slow.
+func (w *copiesWorld) measureBusyWorkspace() (out busyResult) {
+	w.b.Helper()
+	const trees, rows, saves = 30, 100_000, 3
+	m, _ := w.newWorkspace(emptyCopy())
+	m.Size = 4 << 30
+	p, store := w.pods[0], recordstest.Dir{Volume: w.node.SharedVolume, Namespace: namespace, Ref: m.Workspace}
+	w.mount(p, m)
+	for i := range trees {
+		w.untar(filepath.Join(w.mountPath(p), fmt.Sprint(i)))
+	}
+	database := filepath.Join(w.mountPath(p), "app.db")
+	out.files, out.databaseBytes = trees*w.scale.large.files, w.createDatabase(database, rows)
+	must(w.b, p.clear()) // the automatic saves of the installation have lengthened the interval
+	w.mount(p, m)
+	savedAt := func() time.Time {
+		head, err := store.Series().Head(w.b.Context())
+		must(w.b, err)
+		return head.Newest().SavedAt
+	}
+	out.cpu = -w.agent.cpu()
+	out.longestCommit = w.longestCommit(database, rows, func() {
+		for save := range saves {
+			previous := savedAt()
+			await.Within(10*time.Minute).Every(time.Second).Until(w.b, "an automatic save", func() bool { return !savedAt().Equal(previous) })
+			if save > 0 {
+				out.intervals = append(out.intervals, savedAt().Sub(previous))
+			}
+		}
+	})
+	out.cpu += w.agent.cpu()
+	must(w.b, p.clear())
+	return out
+}
+
 // longestCommit keeps changing rows of the database, from before during is called until it returns.
-func (w *storeWorld) longestCommit(database string, during func()) (longest time.Duration) {
+func (w *copiesWorld) longestCommit(database string, rows int, during func()) (longest time.Duration) {
 	w.b.Helper()
 	cmd := exec.Command("sqlite3", "-bail", database)
 	statements, err := cmd.StdinPipe()
@@ -65,7 +115,7 @@ func (w *storeWorld) longestCommit(database string, during func()) (longest time
 	results := bufio.NewReader(stdout)
 	commit := func() error {
 		began := time.Now()
-		fmt.Fprintf(statements, "UPDATE t SET body = %s WHERE id = %d; SELECT 1;\n", rowBody, 1+rand.IntN(w.storeScale.rows))
+		fmt.Fprintf(statements, "UPDATE t SET body = %s WHERE id = %d; SELECT 1;\n", rowBody, 1+rand.IntN(rows))
 		_, err := results.ReadString('\n')
 		longest = max(longest, time.Since(began))
 		return err

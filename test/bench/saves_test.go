@@ -3,8 +3,6 @@ package bench
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"time"
@@ -13,25 +11,12 @@ import (
 	"github.com/datalayer/node-mounts/test/await"
 )
 
-const (
-	largeFileBytes = 10_000_000
-	// writeInterval is the time between two writes of the writer that a save pauses.
-	writeInterval = time.Millisecond
-)
+// writeInterval is the time between two writes of the writer that a save pauses.
+const writeInterval = time.Millisecond
 
 // emptyCopy has no base, so that its files are exactly its changes.
 func emptyCopy() grant.Mount {
 	return grant.Mount{Kind: grant.KindEmpty, Target: target, Mode: grant.CopyOnWrite, AllowExec: true}
-}
-
-func (w *copiesWorld) writeLargeFiles(dir string, n int) {
-	w.b.Helper()
-	content := make([]byte, largeFileBytes)
-	random := rand.NewChaCha8([32]byte{})
-	for i := range n {
-		_, _ = random.Read(content) // never fails
-		must(w.b, os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), content, 0o644))
-	}
 }
 
 // longestWrite keeps rewriting a block of a file in dir while during runs.

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/test/await"
@@ -34,21 +32,17 @@ const (
 // BenchmarkWorkspace measures only workspaces, and replaces only their section. Package nfs counts their requests.
 // With -short it uses small sizes, to check the benchmark itself.
 func BenchmarkWorkspace(b *testing.B) {
+	addToPath(b, "store-peers")
 	path, began := build(b, "cmd/node-mounts-agent"), time.Now()
 	w, large, _ := newCopiesWorld(b, path)
 	out := workspaceResult{large: large}
 	w.measureResumes(&out)
-	other := w.addOtherNode()
-	small := w.scale.large
-	out.moves = append(out.moves, w.measureMoves(other, small.files, small.bytes, func(dir string) { w.untar(dir) }))
-	bytes := w.scale.largeBytes
-	out.moves = append(out.moves, w.measureMoves(other, bytes/largeFileBytes, bytes, func(dir string) { w.writeLargeFiles(dir, bytes/largeFileBytes) }))
 	out.inWorkspace, out.onDisk = w.measureFileWork(large, func() grant.Mount {
 		m, _ := w.newWorkspace(large.writableCopy())
 		return m
 	})
 	w.measureSaves(&out)
-	out.turns = w.measureTurns(other)
+	out.busy = w.measureBusyWorkspace()
 	out.took = time.Since(began)
 	publish(b, workspacePart(out))
 }
@@ -57,19 +51,12 @@ func BenchmarkWorkspace(b *testing.B) {
 type workspaceResult struct {
 	large               *repository
 	resume, bind        samples // from the grant until it is ready
-	moves               []moveResult
 	inWorkspace, onDisk fileWork
 	files               int // in the workspace of the saves
 	fullSave, lineSave  saveResult
 	idleClaim, idleNode int64 // bytes written
-	turns               turnsResult
+	busy                busyResult
 	took                time.Duration
-}
-
-// moveResult is what it costs to move one set of changes to another node.
-type moveResult struct {
-	files, bytes                       int
-	finalSave, resume, tar, tarAndSync samples
 }
 
 type saveResult struct {
@@ -84,18 +71,6 @@ func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string)
 	must(w.b, created.Create(w.b.Context(), records.KindWorkspace))
 	base.Workspace, base.Size = created.Ref, workspaceSize
 	return base, created.Path()
-}
-
-// addOtherNode returns a world with the same cluster and claim, and one Pod.
-func (w *copiesWorld) addOtherNode() *copiesWorld {
-	w.b.Helper()
-	const name = "node-b"
-	other := &copiesWorld{world: &world{cluster: w.cluster, node: newNodeOnDisk(w.b, w.node.SharedVolume)}}
-	args := agenttest.Flags(w.b, other.node, name, namespace, w.config, agenttest.CopyOnWrite)
-	other.agent = startProcess(w.b, exec.Command(w.path, args...), agentStarted)
-	other.pods = []*remotePod{w.newPod("elsewhere", name, 0)}
-	other.pods[0].run(other.node)
-	return other
 }
 
 func (w *copiesWorld) appendLine(path string) {
@@ -123,37 +98,6 @@ func (w *copiesWorld) measureResumes(out *workspaceResult) {
 		w.appendLine(filepath.Join(w.mountPath(p), firstFile))
 		must(w.b, p.clear())
 	}
-}
-
-// measureMoves lets change write to a new workspace in each round, and resumes that on the other node.
-func (w *copiesWorld) measureMoves(other *copiesWorld, files, bytes int, change func(dir string)) moveResult {
-	w.b.Helper()
-	out, from, to := moveResult{files: files, bytes: bytes}, w.pods[0], other.pods[0]
-	archive := filepath.Join(w.node.SharedVolume, "changes.tar")
-	for round := range w.scale.rounds {
-		m, _ := w.newWorkspace(emptyCopy())
-		w.mount(from, m)
-		change(w.mountPath(from))
-		if round == 0 {
-			w.command("tar", "-cf", archive, "-C", w.mountPath(from), ".")
-		}
-		began := time.Now()
-		must(w.b, from.clear())
-		out.finalSave = append(out.finalSave, time.Since(began))
-
-		// Nothing is deleted between the rounds: ext4 is slow to reuse inodes that were just freed.
-		dir := diskFolder(w.b)
-		unix.Sync()
-		took := w.command("tar", "-xf", archive, "-C", dir)
-		out.tar, out.tarAndSync = append(out.tar, took), append(out.tarAndSync, took+w.command("sync", "--file-system", dir))
-
-		out.resume = append(out.resume, other.mount(to, m))
-		if round == 0 {
-			w.command("diff", "--recursive", dir, other.mountPath(to))
-		}
-		must(w.b, to.clear())
-	}
-	return out
 }
 
 // fileSizes returns the size of each regular file beneath dir.

@@ -60,8 +60,8 @@ type sdkCosts struct {
 	Files, Bytes int64
 	Calls        struct {
 		Create, FirstSave, Checkpoint, Rewind, Terminate, Resume callCosts
-		FurtherFork, Diff, Promote, Find, FirstCheckpoint        callCosts
-		NoMounts, Plain, Volume                                  callCosts
+		FirstFork, Fork, FurtherFork, Diff, Promote              callCosts
+		FirstCheckpoint, ColdPod, NoMounts, Plain, Volume        callCosts
 	}
 	// Commands has the start and the end of each command that the client has sent, in Unix nanoseconds.
 	Commands [][2]int64
@@ -74,15 +74,16 @@ func TestTheSDKsCallsAreMeasured(t *testing.T) {
 	var auditLog string
 	w := newSDKWorldWith(t, func(o *node.Options) { auditLog = auditRequests(t, o) })
 	w.prepareBenchmark(t)
-	var costs, tenfold, inGVisor sdkCosts
+	var costs, tenfold, pnpm, inGVisor sdkCosts
 	w.measure(t, "assistants", "call_costs.py --with-plain", &costs)
 	spans := slices.Concat(apiSpans(t, auditLog), phaseSpans(t, w.Node), bucketSpans(w.bucket), costs.commandSpans())
 	w.measure(t, "assistants", "call_costs.py --copies 10", &tenfold)
+	w.withPackages(t, "pnpm-packages").measure(t, "assistants", "call_costs.py", &pnpm)
 	w.unmake(t, "SandboxWarmPool", "assistants")
 	w.startPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor)
 	w.measure(t, "assistants-in-gvisor", "call_costs.py", &inGVisor)
 	costs.reportCalls(r)
-	reportTargets(r, costs, inGVisor, tenfold)
+	reportTargets(r, costs, tenfold, pnpm, inGVisor)
 	costs.reportPeers(r)
 	r.printf(`
 Each timeline shows the call with the median time, under runc. The columns are the start and the length in milliseconds.
@@ -102,50 +103,56 @@ func (c sdkCosts) commandSpans() (spans []span) {
 	return spans
 }
 
-// turnCall is a call that a service makes in each turn. target is in units of a claim without mounts.
+// turnCall is a call that a service makes in each turn. target is in units of a cold Pod, or "".
 type turnCall struct {
 	name   string
 	costs  callCosts
-	target float64
+	target string
 }
 
 func (c sdkCosts) turn() []turnCall {
 	return []turnCall{
-		{"resume on the same node", c.Calls.Resume, 2},
-		{"checkpoint", c.Calls.Checkpoint, 1.5},
-		{"first checkpoint after a resume", c.Calls.FirstCheckpoint, 1.5},
-		{"rewind", c.Calls.Rewind, 3},
-		{"promotion of a fork", c.Calls.Promote, 4},
-		{"terminate", c.Calls.Terminate, 3},
+		{"checkpoint", c.Calls.Checkpoint, "0.2"},
+		{"rewind", c.Calls.Rewind, "0.3"},
+		{"promotion of a fork", c.Calls.Promote, "0.5"},
+		{"first fork after a turn", c.Calls.Fork, "0.5"},
+		{"further fork of a checkpoint", c.Calls.FurtherFork, "0.3"},
 	}
 }
 
-func reportTargets(r *report, runc, inGVisor, tenfold sdkCosts) {
+// sleep returns the calls around a sleep, and the fork that has to unpack all files.
+func (c sdkCosts) sleep() []turnCall {
+	return []turnCall{
+		{"resume on the same node", c.Calls.Resume, ""},
+		{"first checkpoint after a resume", c.Calls.FirstCheckpoint, ""},
+		{"terminate", c.Calls.Terminate, ""},
+		{"first fork of a workspace on a node", c.Calls.FirstFork, ""},
+	}
+}
+
+func reportTargets(r *report, runc, tenfold, pnpm, inGVisor sdkCosts) {
 	r.printf(`
-The targets are multiples of a claim without mounts in the same pool, until its first command's output. The larger
-workspace has ten copies of the packages, and runs under runc.
-`)
-	r.table("Call", "Target", "runc", "gVisor", "ten times the files")
-	runs := []sdkCosts{runc, inGVisor, tenfold}
-	row := func(call, target string, cell func(sdkCosts) string) {
-		r.row(call, target, cell(runs[0]), cell(runs[1]), cell(runs[2]))
+In parentheses is the multiple of a cold Pod, which has the pool's template and no files. The larger workspace has ten
+copies of the packages, in which every file differs. It is compared with the column to its left instead, and its target is
+1.5. pnpm's workspace has a node_modules and the store that it links to, with %d names of files.
+`, pnpm.Files)
+	r.table("Call", "Target", "runc", "ten times the files", "pnpm", "gVisor")
+	cold := func(c sdkCosts) string { return spread(c.Calls.ColdPod.Took) }
+	r.row("cold Pod", "", cold(runc), cold(tenfold), cold(pnpm), cold(inGVisor))
+	calls := func(c sdkCosts) []turnCall { return append(c.turn(), c.sleep()...) }
+	for i, call := range calls(runc) {
+		cell := func(c sdkCosts, unit callCosts) string {
+			took := median(calls(c)[i].costs.Took)
+			return fmt.Sprintf("%d (%.2f)", took.Milliseconds(), float64(took)/float64(median(unit.Took)))
+		}
+		r.row(call.name, call.target, cell(runc, runc.Calls.ColdPod), cell(tenfold, call.costs), cell(pnpm, pnpm.Calls.ColdPod), cell(inGVisor, inGVisor.Calls.ColdPod))
 	}
-	row("a claim without mounts", "", func(c sdkCosts) string { return spread(c.Calls.NoMounts.Took) })
-	for i, call := range runc.turn() {
-		row(call.name, fmt.Sprint(call.target), func(c sdkCosts) string {
-			took := median(c.turn()[i].costs.Took)
-			return fmt.Sprintf("%d (%.1f times)", took.Milliseconds(), float64(took)/float64(median(c.Calls.NoMounts.Took)))
-		})
-	}
-	row("`find` with a `stat` of each file", "", func(c sdkCosts) string { return spread(c.Calls.Find.Took) })
-	added := median(tenfold.Calls.Checkpoint.Took) - median(runc.Calls.Checkpoint.Took)
-	r.printf("\nTen times the files add %d ms to a checkpoint. The target is at most that `find`.\n", added.Milliseconds())
 }
 
 // wakeTimes is the output of testdata/sdk/wake_times.py.
 type wakeTimes struct {
 	Files, Bytes int64
-	Calls        struct{ SameNode, NewNode, Return, Fork, ColdPod, Resume callCosts }
+	Calls        struct{ SameNode, NewNode, Return, FirstFork, Fork, ColdPod, Resume callCosts }
 }
 
 // TestWakesAreMeasured is `make bench BENCH=Wake`, which draws the README's chart.
@@ -180,7 +187,8 @@ All are medians; times are in milliseconds (minimum to maximum). The requests an
 		row("wake on the same node", calls.SameNode, ""),
 		row("wake on a new node", calls.NewNode, "0.75 times"),
 		row("return to a node, after a change elsewhere", calls.Return, "under 1 MB"),
-		row("first fork, on its parent's node", calls.Fork, "0.75 times, under 1 MB"),
+		row("first fork, on its parent's node", calls.FirstFork, "0.75 times, under 1 MB"),
+		row("fork after the next turn", calls.Fork, "0.5 times, under 1 MB"),
 	}
 	others := []results.Bar{
 		row("cold Pod, without any files", calls.ColdPod, ""),
@@ -193,11 +201,18 @@ All are medians; times are in milliseconds (minimum to maximum). The requests an
 // prepareBenchmark starts the pools of the first node, and the server that the programs use.
 func (w *sdkWorld) prepareBenchmark(t *testing.T) {
 	t.Helper()
-	packages := assets.Path(t, "sdk-packages")
 	provision(t, w.Node)
 	guideUser{w: w.world}.kubectl(t, fmt.Sprintf(plainPool, selectNode(w.Node)), "apply", "-f", "-")
 	w.startPool(t, "assistants", selectNode(w.Node))
-	w.service.env = append(w.service.env, "BENCHMARK_URL="+w.serveBenchmark(t, packages), "SDK_PACKAGES="+packages)
+	*w = w.withPackages(t, "sdk-packages")
+}
+
+// withPackages returns a world whose programs install the packages of an asset.
+func (w sdkWorld) withPackages(t *testing.T, asset string) sdkWorld {
+	t.Helper()
+	packages := assets.Path(t, asset)
+	w.service.env = append(slices.Clone(w.service.env), "BENCHMARK_URL="+w.serveBenchmark(t, packages), "SDK_PACKAGES="+packages)
+	return w
 }
 
 // measure runs a program of testdata/sdk, and decodes its output into result.
@@ -236,7 +251,7 @@ A new workspace gets [real Python packages](../e2e/testdata/sdk/packages.txt): %
 Each of %d turns then changes one line before each call, and every file that comes back is verified. A call that returns a sandbox
 mounts a key too, and is measured until the first command's output. Meanwhile the pool starts its next Pod on the same
 cores. The requests and bytes are the whole cluster's during the call.
-The first two calls run once, and the others are medians. Times are in milliseconds (minimum to maximum). Within a
+The first two calls and the first fork on a node run once, and the others are medians. Times are in milliseconds (minimum to maximum). Within a
 second or two of a rewind, a terminate takes that much longer, because kubelet is still busy with the Pod's annotations.
 `, bucketLatency.Milliseconds(), c.Files, float64(c.Bytes)/1e6, len(c.Calls.Checkpoint.Took))
 	r.table("Call", "took", "requests", "MB up", "MB down")
@@ -247,6 +262,8 @@ second or two of a rewind, a terminate takes that much longer, because kubelet i
 	row("first save of the packages", c.Calls.FirstSave)
 	row("checkpoint", c.Calls.Checkpoint)
 	row("first checkpoint after a resume", c.Calls.FirstCheckpoint)
+	row("first fork of a workspace on a node", c.Calls.FirstFork)
+	row("first fork after a turn", c.Calls.Fork)
 	row("further fork of a checkpoint", c.Calls.FurtherFork)
 	row("diff of a fork", c.Calls.Diff)
 	row("promotion of a fork", c.Calls.Promote)

@@ -6,7 +6,7 @@ import time
 from datetime import timedelta
 
 import k8s_agent_sandbox
-from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, output
+from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, cold_pool, output
 from meter import PACKAGES_SIZE, Meter, install_packages, verify_packages
 from node_mounts import Workspace
 from node_mounts.sandboxes import SandboxClient
@@ -25,9 +25,9 @@ arguments = parser.parse_args()
 
 meter, user = Meter(), User()
 ours, plain = SandboxClient(**OPTIONS), k8s_agent_sandbox.SandboxClient(CONNECTION)
-size = "512Mi" if arguments.copies == 1 else "4Gi"
+size = "1Gi" if arguments.copies == 1 else "4Gi"
 mounts = [KEYS, Workspace("app", "app", size=size, save_interval=timedelta(hours=1))]  # Only the calls may save.
-commands = []
+without_warm_pods, commands = cold_pool(), []
 
 
 async def record_command(*args, send=Runtime._try):
@@ -58,11 +58,9 @@ def measure_history(sandbox):
     output(sandbox, "echo good >note")
     with meter.measure("Checkpoint"):
         good = sandbox.checkpoint("good")
-    with meter.measure("Find"):
-        output(sandbox, "find . -size +9999999k", timeout=600)
 
     output(sandbox, "echo shared >note")
-    fork = sandbox.fork()
+    fork = measure_start("Fork", sandbox.fork, key=user.key, note="shared")
     shared = sandbox.checkpoint()
     measure_start("FurtherFork", lambda: sandbox.fork(shared), key=user.key, note="shared").terminate()
     output(fork, "echo forked >attempt")
@@ -82,6 +80,7 @@ def measure_history(sandbox):
 
 
 def measure_starts_without_mounts():
+    measure_start("ColdPod", lambda: ours.create_sandbox(without_warm_pods, user=user.name)).terminate()
     measure_start("NoMounts", lambda: ours.create_sandbox(POOL, user=user.name)).terminate()
     if arguments.with_plain:
         measure_start("Plain", lambda: plain.create_sandbox("plain", NAMESPACE)).terminate()
@@ -93,6 +92,7 @@ sandbox = start("Create", note="")
 install_packages(sandbox, arguments.copies)
 with meter.measure("FirstSave"):
     sandbox.checkpoint("installed")
+measure_start("FirstFork", sandbox.fork, key=user.key).terminate()
 for turn in range(TURNS):
     measure_history(sandbox)
     output(sandbox, f"echo {turn} >note")

@@ -16,7 +16,7 @@ URL = os.environ["BENCHMARK_URL"]
 SILENT_SECONDS = 0.5
 
 PACKAGES = Path(os.environ["SDK_PACKAGES"])
-FILE_SIZES = [path.stat().st_size for path in PACKAGES.glob("lib/**/*") if path.is_file()]
+FILE_SIZES = [path.stat().st_size for path in PACKAGES.glob("lib/**/*") if path.is_file() and not path.is_symlink()]
 PACKAGES_SIZE = {"Files": len(FILE_SIZES), "Bytes": sum(FILE_SIZES)}
 # This digest covers the name, content and mode of each file. It is the same with busybox and with GNU's programs.
 DIGEST = "{ find lib -type f -exec md5sum {} +; find lib -type f -exec stat -c '%a %n' {} +; } | LC_ALL=C sort | md5sum"
@@ -24,9 +24,11 @@ PACKAGES_DIGEST = subprocess.check_output(DIGEST, shell=True, cwd=PACKAGES, text
 
 
 def install_packages(sandbox, copies=1):
+    """Each file of a further copy gets a line with its number, so that the store has chunks for each too."""
     output(sandbox, f"wget -qO- {URL}/lib.tar | tar -x", timeout=600)
     for number in range(1, copies):
-        output(sandbox, f"mkdir -p copies && cp -a lib copies/{number}", timeout=600)
+        mark = f"""find copies/{number} -type f -exec sh -c 'for file; do echo {number} >>"$file"; done' sh {{}} +"""
+        output(sandbox, f"mkdir -p copies && cp -a lib copies/{number} && {mark}", timeout=600)
 
 
 def verify_packages(sandbox):

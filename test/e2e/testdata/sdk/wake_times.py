@@ -1,4 +1,4 @@
-"""Measures wakes and a first fork beside new Pods, until a command's output, and prints wakeTimes in JSON."""
+"""Measures wakes and forks beside new Pods, until a command's output, and prints wakeTimes in JSON."""
 
 import json
 import os
@@ -26,12 +26,12 @@ def node_of(sandbox):
     return get("pod", sandbox.get_pod_name())["spec"]["nodeName"]
 
 
-def measure_fork(parent):
-    output(parent, "echo forked >note")
-    with meter.measure("Fork"):
+def measure_fork(name, parent):
+    output(parent, f"echo {name} >note")
+    with meter.measure(name):
         fork = parent.fork()
         printed = output(fork, FIRST_COMMAND)
-    assert printed == f"{user.key} forked"
+    assert printed == f"{user.key} {name}"
     assert node_of(fork) == node_of(parent)
     return fork
 
@@ -79,9 +79,10 @@ def measure_workspace(name, verify):
     install_packages(sandbox)
     sandbox.checkpoint()
 
-    fork = measure_fork(sandbox)
-    verify(fork)
-    fork.terminate()
+    for call in "FirstFork", "Fork":
+        fork = measure_fork(call, sandbox)
+        verify(fork)
+        fork.terminate()
     for wake, pool in ("SameNode", POOL), ("NewNode", f"{POOL}-elsewhere"), ("Return", POOL):
         sandbox = measure_wake(wake, pool, mounts)
         assert (node_of(sandbox) == first_node) == (pool == POOL)
