@@ -46,9 +46,9 @@ func (m *Manager) Mount(ctx context.Context, r Request) (overlay.Mount, error) {
 func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error) {
 	// A final save holds the copy's lock, and may hang on the store. This interrupts it.
 	w, err := m.takeBack(ctx, r)
-	hasReadHead := false
+	hasCheckedLock := false
 	if err == nil && w != nil {
-		hasReadHead, err = w.rewindIfDue(ctx)
+		hasCheckedLock, err = w.rewindIfDue(ctx)
 	}
 	if err != nil {
 		return overlay.Mount{}, err
@@ -72,7 +72,7 @@ func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error
 	case w.currentState() == Rewinding: // another call has just begun that
 		err = errRewindsFirst
 	default:
-		err = w.remount(ctx, r, hasReadHead)
+		err = w.remount(ctx, r, hasCheckedLock)
 	}
 	if err != nil {
 		return overlay.Mount{}, err
@@ -116,9 +116,9 @@ func (w *workspace) releaseBeforeReopen(ctx context.Context) error {
 }
 
 // remount makes a copy with unsaved changes writable again. It requires the copy's lock.
-func (w *workspace) remount(ctx context.Context, r Request, hasReadHead bool) error {
+func (w *workspace) remount(ctx context.Context, r Request, hasCheckedLock bool) error {
 	// An edit of the entry must not depend on the store. But after a reboot, the workspace may have been taken over.
-	if !w.copy.IsMounted() && !hasReadHead {
+	if !w.copy.IsMounted() && !hasCheckedLock {
 		_, headErr := w.readHead(ctx)
 		if _, err := w.manager.takeBack(ctx, r); err != nil {
 			return err

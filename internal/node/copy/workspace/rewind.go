@@ -17,8 +17,8 @@ import (
 
 // rewindIfDue carries a pending rewind out, if the Pod no longer has the mount. It returns no error if the rewind has ended
 // in any way. The copy then has the content of the newest checkpoint, or its state says why it must not be mounted.
-// hasReadHead is true if it has found out whether the writer still holds the lock.
-func (w *workspace) rewindIfDue(ctx context.Context) (hasReadHead bool, err error) {
+// hasCheckedLock is true if it has found out whether the writer still holds the lock.
+func (w *workspace) rewindIfDue(ctx context.Context) (hasCheckedLock bool, err error) {
 	if !w.isRewindDue() {
 		return false, nil
 	}
@@ -64,7 +64,8 @@ func (w *workspace) beginRewind(ctx context.Context) (*stored.Head, error) {
 		return nil, ctx.Err()
 	case err != nil:
 		w.failRewind(pending.Rewind, err)
-	default:
+	case w.target.Request != 0:
+		w.verifiedRewind = w.target.Request
 		w.try(presentSaved) // unless the rewind has ended meanwhile
 	}
 	return head, nil
@@ -134,7 +135,7 @@ func (w *workspace) savePresent(ctx context.Context) (*stored.Head, error) {
 // finishRewind ends Rewinding. It can be repeated from any step, also by another agent. The rewind is committed only when
 // the copy has the target, so whatever fails before leaves the present state as the newest checkpoint.
 //
-// head is the result of beginRewind, or nil. That commit notices what has happened since, such as an abort.
+// head is the result of beginRewind, or nil. It may be outdated, because the rewind's commit fails after an abort or a takeover.
 func (w *workspace) finishRewind(ctx context.Context, head *stored.Head) (err error) {
 	if err := w.copy.MarkRewinding(); err != nil {
 		return err
@@ -147,7 +148,7 @@ func (w *workspace) finishRewind(ctx context.Context, head *stored.Head) (err er
 	if err == nil {
 		head, err = w.fence(ctx, head)
 	}
-	if err == nil && w.mustRewind() {
+	if err == nil && w.mustRewind() && !w.isOtherRewind(head) {
 		head, err = w.applyRewind(ctx, head)
 	}
 	if errors.Is(err, records.ErrPurged) {
@@ -178,6 +179,12 @@ func (w *workspace) finishRewind(ctx context.Context, head *stored.Head) (err er
 	w.try(restored)
 	w.noteRequests(head) // another rewind may be pending
 	return nil
+}
+
+// isOtherRewind reports whether another request has replaced the verified one. That starts from the present state, with a
+// verification of its own.
+func (w *workspace) isOtherRewind(head *stored.Head) bool {
+	return w.verifiedRewind != 0 && w.verifiedRewind != head.Requests().Rewind
 }
 
 // applyRewind brings the copy to the target of head's pending rewind, and commits that. It returns the newest record.

@@ -120,8 +120,8 @@ func (w *workspace) openLayersLocked(ctx context.Context) (stored.Layers, error)
 	return layers, nil
 }
 
-// save commits what has changed since the store's newest checkpoint, and returns the head afterwards. That is nil after
-// a periodic save that has not needed the store. It requires the workspace's turn.
+// save commits what has changed since the store's newest checkpoint, and returns the head afterwards. That may be nil
+// after a periodic save without changes. It requires the workspace's turn.
 func (w *workspace) save(ctx context.Context, layers stored.Layers, kind saveKind, note string) (*stored.Head, error) {
 	endTurn, err := w.waitForPod(ctx)
 	if err != nil {
@@ -286,7 +286,7 @@ func (w *workspace) readHead(ctx context.Context) (_ *stored.Head, err error) {
 		}
 	}()
 	writer := w.writer()
-	writer.KnownRecord = w.lastNoticedRecord()
+	writer.ExpectedRecord = w.lastNoticedRecord()
 	head, err := w.manager.cfg.Store.Head(ctx, writer)
 	if err != nil {
 		return nil, err
@@ -318,7 +318,7 @@ func (w *workspace) readFencedHead(ctx context.Context) (*stored.Head, error) {
 	return w.fence(ctx, head)
 }
 
-// fence makes no request if the node has seen its last commit succeed.
+// fence returns a head that no abandoned commit can replace. It makes no request if the node has seen its last commit succeed.
 func (w *workspace) fence(ctx context.Context, head *stored.Head) (*stored.Head, error) {
 	fenced, err := head.FencePendingCommits(ctx)
 	if err != nil {

@@ -86,6 +86,8 @@ type workspace struct {
 	imageVersion string
 	// content is the checkpoint that the copy equals while Rewinding, or the zero value if that is not known.
 	content grant.Checkpoint
+	// verifiedRewind is the request with which Rewinding has begun, or 0 if an earlier agent has begun it.
+	verifiedRewind int64
 	// target and opened are set only while rewindIfDue runs, whose turn keeps prunes away from their chunks.
 	target stored.Target
 	opened *stored.Content

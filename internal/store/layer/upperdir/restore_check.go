@@ -50,22 +50,37 @@ func checkRestore(ctx context.Context, present pack.Digest, to layer.Tree, s Sta
 	return err
 }
 
-// eachChanging visits the entries of the tree that a restore would create, and those of present that it would remove.
+// eachChanging visits the entries of the tree that a restore would create, and those of present that it would remove. It
+// reads the listings of both in each directory that is not skipped, because the way back needs those of present.
 func (r *restorer) eachChanging(ctx context.Context, present *format.Reader, visit format.Sink) error {
 	saved := present.Entries(ctx)
-	return r.compare(ctx, differences{
-		equal:   func(*format.Entry, keptEntry) error { return nil },
+	take := func(key string) *format.Entry {
+		for saved.Peek() != nil && saved.Peek().Key < key {
+			saved.Pop()
+		}
+		if !saved.NextIs(key) {
+			return nil
+		}
+		return saved.Pop()
+	}
+	err := r.compare(ctx, differences{
+		equal: func(onDisk *format.Entry, as keptEntry) error {
+			if take(onDisk.Key) != nil && as.change == format.Skipped {
+				saved.Skip(onDisk.Key)
+			}
+			return saved.Err
+		},
 		missing: visit,
 		extra: func(onDisk *format.Entry) error {
-			for saved.Peek() != nil && saved.Peek().Key < onDisk.Key {
-				if e := saved.Pop(); !format.IsInside(onDisk.Key, e.Key) {
-					saved.Skip(e.Key)
-				}
+			if e := take(onDisk.Key); e != nil {
+				return visit(e)
 			}
-			if !saved.NextIs(onDisk.Key) {
-				return saved.Err
-			}
-			return visit(saved.Pop())
+			return saved.Err
 		},
 	})
+	if err != nil {
+		return err
+	}
+	take(format.Nowhere) // nowhere sorts after every key
+	return saved.Err
 }

@@ -41,7 +41,7 @@ type Offer struct {
 // Offer returns what the writer would get by opening the workspace now. It changes nothing. Errors: *LockedError,
 // ErrDeleted, and a *grant.Refusal for damage that an earlier read has found.
 func (s *Store) Offer(ctx context.Context, w Writer, options OpenOptions) (*Offer, error) {
-	w.KnownRecord = max(options.MinRecord, 1) // the controller's first record is in no status
+	w.ExpectedRecord = max(options.MinRecord, 1) // the controller's first record is in no status
 	newest, err := s.readHead(ctx, w)
 	if err != nil {
 		return nil, err

@@ -47,8 +47,8 @@ type Writer struct {
 	Size int64
 	// Session is the same for all calls of one agent for this copy. It is nil for a mere reader.
 	Session *records.Session
-	// KnownRecord is the number of a record that the workspace controller has seen, and so is probably the head. It may be 0.
-	KnownRecord int64
+	// ExpectedRecord is the number of a record that the workspace controller has seen, and so is probably the head. It may be 0.
+	ExpectedRecord int64
 }
 
 // Layers are the directories of a copy, opened for one save. *overlay.Layers implements and documents it.
@@ -84,7 +84,7 @@ func New(dirs store.NodeStore, generation int64) *Store {
 func (s *Store) series(w Writer) records.Series {
 	series := s.dirs.Series(w.Pod, records.KindWorkspace, w.Workspace.ID)
 	series.Session = w.Session
-	return series.Expecting(w.KnownRecord)
+	return series.Expecting(w.ExpectedRecord)
 }
 
 // lockHolder returns the operations that need the workspace's lock.
