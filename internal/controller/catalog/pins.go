@@ -24,8 +24,8 @@ import (
 type pinChange struct {
 	apply  func(*records.Record) error
 	result chan error
-	// seen is the number of the head that the caller has read, or 0.
-	seen int64
+	// expected is the number of the head that the caller has read, or 0.
+	expected int64
 }
 
 // pinChanges collects the changes that wait for a commit to their directory. Many forks of one workspace start and end
@@ -61,9 +61,9 @@ func (p *pinChanges) take(dir string) []pinChange {
 }
 
 // changePins commits a change of the pins of a fork's parent, together with those of concurrent calls.
-func (c *Catalog) changePins(ctx context.Context, namespace string, parent records.Parent, seen int64, apply func(*records.Record) error) error {
+func (c *Catalog) changePins(ctx context.Context, namespace string, parent records.Parent, expected int64, apply func(*records.Record) error) error {
 	series := c.Series(namespace, parent.ID)
-	change := pinChange{apply: apply, result: make(chan error, 1), seen: seen}
+	change := pinChange{apply: apply, result: make(chan error, 1), expected: expected}
 	if isFirst := c.pinChanges.add(series.Dir, change); isFirst {
 		go func() {
 			for batch := c.pinChanges.take(series.Dir); len(batch) > 0; batch = c.pinChanges.take(series.Dir) {
@@ -77,7 +77,7 @@ func (c *Catalog) changePins(ctx context.Context, namespace string, parent recor
 func (c *Catalog) commitPins(ctx context.Context, namespace string, parent records.Parent, batch []pinChange) {
 	refusals := make([]error, len(batch))
 	hasChanged := false
-	_, commitErr := c.Series(namespace, parent.ID).Expecting(batch[len(batch)-1].seen).Update(ctx, func(head *records.Record) error {
+	_, commitErr := c.Series(namespace, parent.ID).Expecting(batch[len(batch)-1].expected).Update(ctx, func(head *records.Record) error {
 		before := head.Forks()
 		for i, change := range batch {
 			refusals[i] = change.apply(head)
@@ -105,11 +105,11 @@ func (c *Catalog) commitPins(ctx context.Context, namespace string, parent recor
 }
 
 // PinForFork makes a parent keep its checkpoint until the fork is purged. The fork's directory must exist, or else
-// [Catalog.EndedForks] would end the pin. It can be repeated. seen is the number of the parent's head, or 0 if the caller
+// [Catalog.EndedForks] would end the pin. It can be repeated. expected is the number of the parent's head, or 0 if the caller
 // has not read that. Errors are those of [PinProblem].
-func (c *Catalog) PinForFork(ctx context.Context, fork *v1alpha1.Workspace, parent records.Parent, seen int64) error {
+func (c *Catalog) PinForFork(ctx context.Context, fork *v1alpha1.Workspace, parent records.Parent, expected int64) error {
 	pin := records.Pin{Checkpoint: parent.Checkpoint, Forks: map[string]string{fork.Status.StoreID: fork.Name}}
-	err := c.changePins(ctx, fork.Namespace, parent, seen, func(head *records.Record) error {
+	err := c.changePins(ctx, fork.Namespace, parent, expected, func(head *records.Record) error {
 		if head.Generation != c.StoreGeneration { // see records.Record.ContinueFrom
 			c.RequestWorkspace(workers.Request(fork.Namespace, parent.Name))
 			return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the Workspace %s to continue in the replaced store", parent.Name)

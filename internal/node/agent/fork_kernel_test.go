@@ -90,7 +90,7 @@ func TestAForkUpdatesTheLayerOfAnEarlierTurnUnlessAProcessCanReadIt(t *testing.T
 	terminate(n, first) // an ended Pod keeps its mount until after the release
 	must(t, first.Ctr.Stop())
 	awaitForgotten(first)
-	awaitUnread(n, 1)
+	awaitNoReaders(n, 1)
 	second, isUpdate := turn("second")
 	if !isUpdate || len(unpackedPins(n)) != 1 {
 		t.Errorf("the second turn has left the layers %q", unpackedPins(n))
@@ -109,17 +109,39 @@ func TestAForkUpdatesTheLayerOfAnEarlierTurnUnlessAProcessCanReadIt(t *testing.T
 		t.Error("the layer of a leaked mount was updated")
 	}
 	must(t, leaked.Close())
-	awaitUnread(n, 1)
+	awaitNoReaders(n, 1)
 	if turn("fifth"); len(unpackedPins(n)) != 3 {
 		t.Errorf("after the leak has ended, a turn has left the layers %q", unpackedPins(n))
 	}
 }
 
-// awaitUnread waits until the kernel has ended all overlays of that many layers.
-func awaitUnread(n *agenttest.Node, layers int) {
+func TestTheUpdateOfALayerNeedsNoRoomForASecondOne(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, p, parent := n.RunningPod("origin"), n.RunningPod("fork"), workspaceOf(n, scratch("w"))
+	parent.Size = 64 * mebibyte
+	mustMount(origin, parent)
+	write(origin, "w/large", strings.Repeat("x", 40*mebibyte))
+	mustSave(origin, "w")
+	mustMount(p, forkFrom(n, parent, "fork@f1"))
+	suspend(p)
+	awaitNoReaders(n, 1)
+	write(origin, "w/turn", "second")
+	mustSave(origin, "w")
+	var disk unix.Statfs_t
+	must(t, unix.Statfs(n.Root, &disk))
+	must(t, n.ResizeDisk(int64(disk.Blocks-disk.Bfree)*disk.Bsize+grant.MinSize+8*mebibyte, 1000))
+	fork := forkFrom(n, parent, "fork@f2")
+	fork.Size = grant.MinSize
+	mustMount(p, fork)
+	mustRead(p, "w/turn", "second")
+}
+
+// awaitNoReaders waits until the kernel has ended all overlays of that many layers.
+func awaitNoReaders(n *agenttest.Node, layers int) {
 	n.T.Helper()
 	await.Until(n.T, "the overlays are gone", func() bool {
-		unread := slices.DeleteFunc(unpackedPins(n), func(dir string) bool { return !overlay.IsUnread(dir + "/tree") })
+		unread := slices.DeleteFunc(unpackedPins(n), func(dir string) bool { return !overlay.HasNoReaders(dir + "/tree") })
 		return len(unread) == layers
 	})
 }
@@ -154,7 +176,7 @@ func TestAnUpdatedLayerHasTheCopyUpsOfANewOne(t *testing.T) {
 			t.Errorf("after %q, the copy-ups are %q, want %q; the layers are %q", turn.script, got, turn.want, unpackedPins(n))
 		}
 		suspend(p)
-		awaitUnread(n, 1)
+		awaitNoReaders(n, 1)
 	}
 }
 

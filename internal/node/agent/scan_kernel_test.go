@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -131,12 +132,24 @@ func disturbSaves(t *testing.T, random *rand.Rand) {
 	}
 }
 
-// requestsOfATurn returns the number of the node's requests to the store in each call, after a change of one line.
-func requestsOfATurn(t *testing.T, packages int) map[string]int {
+// callCost is the node's requests to the store, and the files and directories that it has visited on its disk.
+type callCost struct{ requests, entries int }
+
+// costsOfATurn returns the cost of each call, after a change of one line.
+func costsOfATurn(t *testing.T, packages int) map[string]callCost {
 	t.Helper()
 	n := agenttest.NewNode(t)
-	var mu sync.Mutex // guards requests
+	var mu sync.Mutex // guards requests and entries
 	var requests []string
+	var entries int
+	n.OnLog = func(line string) {
+		if _, count, isTiming := strings.Cut(line, " entries="); isTiming {
+			mu.Lock()
+			defer mu.Unlock()
+			visited, _ := strconv.Atoi(count)
+			entries += visited
+		}
+	}
 	n.InterceptStore(func(op storagetest.Op, name string, perform func() error) error {
 		isRequest := !slices.Contains([]storagetest.Op{storagetest.Create, storagetest.Write, storagetest.Abort}, op) // a file takes one
 		if isRequest && !strings.Contains(name, inquiry.Dir) {                                                        // the node lists those on a timer
@@ -146,15 +159,15 @@ func requestsOfATurn(t *testing.T, packages int) map[string]int {
 		}
 		return perform()
 	})
-	counts := map[string]int{}
+	counts := map[string]callCost{}
 	count := func(call string, run func()) {
 		mu.Lock()
-		requests = nil
+		requests, entries = nil, 0
 		mu.Unlock()
 		run()
 		mu.Lock()
 		defer mu.Unlock()
-		counts[call] = len(requests)
+		counts[call] = callCost{len(requests), entries}
 		t.Logf("%s among %d packages:\n%s", call, packages, strings.Join(requests, "\n"))
 	}
 	p, other, m := enableCopyOnWrite(n).RunningPod("parent"), n.RunningPod("fork"), workspaceOf(n, scratch("w"))
@@ -168,7 +181,7 @@ func requestsOfATurn(t *testing.T, packages int) map[string]int {
 	mustSave(p, "w")
 	mustMount(other, forkFrom(n, m, "earlier@f1"))
 	suspend(other)
-	awaitUnread(n, 1)
+	awaitNoReaders(n, 1)
 	write(p, "w/main", "good")
 	good := mustSave(p, "w").Newest().Number
 	write(p, "w/main", "better")
@@ -185,12 +198,41 @@ func requestsOfATurn(t *testing.T, packages int) map[string]int {
 	return counts
 }
 
-func TestTenTimesTheFilesAddNoRequestToATurn(t *testing.T) {
+func TestTenTimesTheFilesAddNothingToATurn(t *testing.T) {
 	t.Parallel()
-	want := map[string]int{"checkpoint": 6, "fork": 8, "promotion": 19, "rewind": 17}
+	want := map[string]callCost{"checkpoint": {6, 3}, "fork": {8, 0}, "promotion": {19, 10}, "rewind": {17, 15}}
 	for _, packages := range []int{400, 4000} { // a rewind also reads the index of a pack with fewer than 1,024 chunks
-		if got := requestsOfATurn(t, packages); !maps.Equal(got, want) {
-			t.Errorf("among %d packages, the requests are %v, want %v", packages, got, want)
+		if got := costsOfATurn(t, packages); !maps.Equal(got, want) {
+			t.Errorf("among %d packages, the costs are %v, want %v", packages, got, want)
 		}
+	}
+}
+
+//soak:also workspaces
+func TestAnUpdatedLayerSurvivesAPowerCut(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.StopAgent()
+	root, claim := mountExt4(t, n.Root, "1G"), mountExt4(t, n.SharedVolume, "256M")
+	origin, m := enableCopyOnWrite(n).RunningPod("origin"), workspaceOf(n, scratch("w"))
+	p, random := n.RunningPod("fork"), soak.Rand(t)
+	for turn := range soak.Size(2, 12) {
+		mustMount(origin, m)
+		changes := mutator.Mutator{Rand: random, Root: origin.VolumePath() + "/w", Scope: mutator.Unprivileged}
+		for range 30 {
+			changes.Mutate()
+		}
+		want := describeTree(origin, "w")
+		mustSave(origin, "w")
+		suspend(origin)
+		mustMount(p, forkFrom(n, m, fmt.Sprint("fork@f", turn)))
+		claim.cutPower()
+		root.cutPower()
+		rebootDisks(t, p, root, claim)
+		startAgain(p)
+		mustHaveTree(p, "w", want)
+		suspend(p)
+		awaitNoReaders(n, 1)
+		origin = n.RunningPod(fmt.Sprint("origin", turn))
 	}
 }

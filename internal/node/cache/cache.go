@@ -13,7 +13,7 @@
 //	Root/ready/KEY/entry.json   its size, and the boot in which it was published
 //	Root/ready/KEY/persisted    exists if the entry has been synced
 //	Root/ready/KEY/synced       exists if its fetch has synced the content
-//	Root/ready/KEY/notes        what a fetch needs to start from this entry
+//	Root/ready/KEY/notes        what the entry's users keep about it; see NotesOf
 package cache
 
 import (

@@ -35,7 +35,7 @@ func (s Series) Head(ctx context.Context) (head Record, err error) {
 }
 
 // Expecting returns a series whose Head reads the record with this number during its listing, which saves a round trip if
-// that is the head. Otherwise it costs a read. The record must have been committed, because NFS caches missing names.
+// that is the head. Otherwise it costs a read.
 func (s Series) Expecting(number int64) Series {
 	s.expected = number
 	return s
@@ -45,6 +45,7 @@ func (s Series) Expecting(number int64) Series {
 const maxExpectedBytes = 128 << 10
 
 // listAndReadExpected returns the files of the directory, and the start of the expected record if that could be read.
+// That counts only if the listing shows it as the highest, with the same size.
 func (s Series) listAndReadExpected(ctx context.Context) (files []storage.Entry, expected []byte, err error) {
 	var read sync.WaitGroup
 	if remembered := numberOf(s.Session.get(s.Dir).file.Name); s.expected > remembered {

@@ -63,6 +63,8 @@ type Node struct {
 	Runners    map[grant.Kind]delivery.Runner
 	Events     agent.Events
 	AuditLog   *slog.Logger
+	// OnLog, unless it is nil, gets each line of the agent's log.
+	OnLog func(line string)
 	// AllowCachedImages is the setting kinds.image.allowCached.
 	AllowCachedImages bool
 	// StoreSocket is that of a store proxy, or "" for the store on the shared volume.
@@ -125,7 +127,7 @@ func (n *Node) Restart() {
 	n.StopAgent()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.Metrics, n.Budget = telemetry.NewRecorder("test", "test"), &deadline.Budget{}
-	log := slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	log := slog.New(slog.NewTextHandler(logWriter{n.T, n.OnLog}, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	n.Overlay.BootID = n.BootID
 	mounters := delivery.NewMounters(delivery.Config{
 		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
@@ -155,10 +157,17 @@ func (n *Node) Restart() {
 	}
 }
 
-type logWriter struct{ t testing.TB }
+type logWriter struct {
+	t     testing.TB
+	onLog func(string)
+}
 
 func (w logWriter) Write(p []byte) (int, error) {
-	w.t.Log(strings.TrimSpace(string(p)))
+	line := strings.TrimSpace(string(p))
+	w.t.Log(line)
+	if w.onLog != nil {
+		w.onLog(line)
+	}
 	return len(p), nil
 }
 

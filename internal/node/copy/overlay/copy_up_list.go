@@ -60,8 +60,8 @@ func listCopyUps(layer string) (files []inheritedFile) {
 	return files
 }
 
-// UpdateCopyUps follows an update of a layer, which has created or removed these paths. If there are too many to name,
-// isComplete is false. The caller must then sync the directory of the notes, so that the old list cannot return.
+// UpdateCopyUps brings the list of an updated layer up to date. changed has the paths that the update has touched, and
+// isComplete is false if it lacks some. The caller must make the notes durable afterwards, so that the old list cannot return.
 func UpdateCopyUps(layer string, changed []string, isComplete bool) error {
 	name := filepath.Join(cache.NotesOf(layer), copyUpListFile)
 	content, _ := os.ReadFile(name) // without a list, the next mount searches

@@ -22,13 +22,13 @@ import (
 // readersDir has a file for each loop device that has been above the layer, with the result of filesystemID.
 const readersDir = "readers"
 
-// TrackReaders prepares the notes of a new layer for IsUnread.
+// TrackReaders prepares the notes of a new layer for HasNoReaders.
 func TrackReaders(layer string) error {
 	return os.MkdirAll(filepath.Join(cache.NotesOf(layer), readersDir), 0o700)
 }
 
-// IsUnread reports whether every overlay of a layer is certain to be gone.
-func IsUnread(layer string) bool {
+// HasNoReaders reports whether every overlay of a layer is certain to be gone.
+func HasNoReaders(layer string) bool {
 	dir := filepath.Join(cache.NotesOf(layer), readersDir)
 	readers, err := os.ReadDir(dir)
 	return err == nil && !slices.ContainsFunc(readers, func(reader fs.DirEntry) bool {

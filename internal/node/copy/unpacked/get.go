@@ -28,7 +28,8 @@ type Source struct {
 	Layer records.Layer
 	// CoversBase is true if the tree lies above a base that has files.
 	CoversBase bool
-	// Family, unless it is "", names trees that are alike. One that no copy uses is updated instead of unpacking another.
+	// Family, unless it is "", names trees that are alike. One that no overlay can still read is updated, instead of
+	// unpacking another.
 	Family string
 	// Finish, unless it is nil, adapts the new directory before any copy gets it.
 	Finish func(dir string)
@@ -119,18 +120,19 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	if header.DiskBytes > from.Layer.DiskBytes {
 		return 0, fmt.Errorf("%w: it would take more of the node's disk than its record says", layer.ErrDamaged)
 	}
-	var isUpdate bool
+	var reused int64 // the bytes that dir takes already
 	var changed changedPaths
 	if from.Family != "" {
-		if isUpdate, err = t.recycle(dir, keySuffix(rec, from)); err != nil {
+		if reused, err = t.recycle(dir, keySuffix(rec, from)); err != nil {
 			return 0, fmt.Errorf("reusing an unpacked layer: %w", err)
 		}
 		options.IndexDir, options.OnChange = indexDirOf(dir), changed.add
 	}
+	isUpdate, needed := reused > 0, max(header.DiskBytes-reused, 0)
 	t.cfg.Log.Info("unpacking a layer", "kind", t.cfg.Name, "namespace", rec.Pod.Namespace, "digest", tree.Root, "bytes", header.DiskBytes, "update", isUpdate)
 	space := t.cfg.Settings.Disk.NewAllocation(rec.Pod.UID)
 	defer space.Release()
-	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: header.DiskBytes}); err != nil {
+	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: needed}); err != nil {
 		return 0, err
 	}
 	to, err := beneath.OpenRoot(dir)
@@ -140,7 +142,8 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 	defer to.Close()
 	options.Owner = rec.Owner
 	options.SetID = t.cfg.SetID
-	options.Reserve = overlay.ReserveInSteps(space, diskspace.Admission, header.DiskBytes)
+	reserve := overlay.ReserveInSteps(space, diskspace.Admission, needed)
+	options.Reserve = func(total int64) error { return reserve(max(total-reused, 0)) }
 	bytes, err := upperdir.Restore(ctx, tree, upperdir.Stack{Upper: to, IsSealed: true, Tables: from.Bases.Series.Tables}, options)
 	if err == nil && isUpdate {
 		err = changed.finish(dir)

@@ -16,23 +16,23 @@ import (
 // maxFileSyncs is the number of changed paths from which one sync of the whole disk is likely to be faster.
 const maxFileSyncs = 500
 
-// recycle fills the directory of a fetch with an unused tree whose key has that suffix, and reports whether there was one.
-// In any case, the fetch has notes afterwards.
-func (t *Trees) recycle(dir, suffix string) (isFilled bool, _ error) {
+// recycle fills the directory of a fetch with an unused tree whose key has that suffix, and returns its bytes, or 0 if
+// there was none. In any case, the fetch has notes afterwards.
+func (t *Trees) recycle(dir, suffix string) (bytes int64, _ error) {
 	opened, err := t.openCache()
 	if err != nil {
-		return false, err
+		return 0, err
 	}
-	isFilled, err = opened.Recycle(dir, func(other string) bool {
-		return strings.HasSuffix(cache.KeyOf(other), suffix) && overlay.IsUnread(other)
+	bytes, err = opened.Recycle(dir, func(other string) bool {
+		return strings.HasSuffix(cache.KeyOf(other), suffix) && overlay.HasNoReaders(other)
 	})
-	if isFilled || err != nil {
-		return isFilled, err
+	if bytes > 0 || err != nil {
+		return bytes, err
 	}
 	if err := overlay.TrackReaders(dir); err != nil {
-		return false, err
+		return 0, err
 	}
-	return false, os.Mkdir(indexDirOf(dir), 0o700)
+	return 0, os.Mkdir(indexDirOf(dir), 0o700)
 }
 
 func indexDirOf(dir string) string { return filepath.Join(cache.NotesOf(dir), "index") }
