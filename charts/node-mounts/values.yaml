@@ -226,7 +226,7 @@ copyOnWrite:
   # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With the controller, and `store.url` or `sharedVolume`, this also enables Workspaces and MountSnapshots. Off, unless the profile enables it.
   # @schema boolean
   enabled: null
-  # How long a save may pause the writes to a copy, from `1s` to `5m`. One that needs longer resumes them, and fails with a reason. Raise it for workspaces with a busy database of several GiB, or several 100,000 files.
+  # How long a save may pause the writes to a copy, from `1s` to `5m`. One that needs longer resumes them, and fails with a reason. Raise it for workspaces with a busy database of several GiB, or several 100,000 files that change at once.
   # @schema duration
   maxPause: 10s
 
