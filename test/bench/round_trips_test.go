@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/storetest"
 )
 
@@ -17,16 +19,16 @@ const roundTripLatency = 300 * time.Millisecond
 
 // These are the serial round trips of the fence (docs/design/store.md#the-fence).
 const (
-	// A writer lists its directory to confirm a head that it knows. It reads any other head, and lists again.
-	knownHeadTrips, otherHeadTrips = 1, 3
+	// A writer lists its directory to confirm a head that it knows. It reads one that its grant names meanwhile, and lists again.
+	knownHeadTrips, namedHeadTrips = 1, 2
 	// A commit lists the directory, creates the record, and lists the records.
 	commitTrips = 3
-	openTrips   = otherHeadTrips + commitTrips
+	openTrips   = namedHeadTrips + commitTrips
 	saveTrips   = knownHeadTrips + commitTrips
 )
 
-// These are the round trips of the workspace controller, which does not run here. TestController/requests asserts them.
-const creationTrips, statusTrips = 3, 2
+// These are the round trips of the workspace controller, which does not run here. TestController/requests counts its requests.
+const creationTrips, openedTrips, statusTrips = 3, 2, 1
 
 // tripCounter counts the requests that a storetest.Front has delayed by roundTripLatency.
 type tripCounter struct {
@@ -63,7 +65,7 @@ func BenchmarkRoundTrips(b *testing.B) {
 The requests of a node agent while its caller waits, for a small workspace with an empty base. *In a row* is the longest
 chain of requests that do not overlap: multiply it by your bucket's latency. [The fence](../../docs/design/store.md#the-fence)
 needs its share to rule out a second writer, and the packs carry the files. The last column adds the workspace
-controller's, which its tests count: three to create a workspace, and two to read the result of a call.
+controller's, which its tests count: three to create a workspace, two to read the result of a mount, and one for any other.
 From %[1]smake bench BENCH=RoundTrips%[1]s, with MinIO, on %[2]s.
 `, "`", machine())
 	r.table("Call", "requests", "in a row", "the fence needs", "for packs", "other", "with the controller")
@@ -79,17 +81,25 @@ From %[1]smake bench BENCH=RoundTrips%[1]s, with MinIO, on %[2]s.
 	m, p, other := w.createWorkspace(), w.pods[0], w.nodes[1]
 	write := func(name string) { must(b, os.WriteFile(filepath.Join(w.mountPath(p), name), []byte(name), 0o644)) }
 	unmount := func() { must(b, p.clear()) }
+	nameHead := func() { // as the controller does
+		_, id, _ := strings.Cut(m.Workspace, "@")
+		var err error
+		m.MinRecord, err = records.Series{Storage: other.bucket(), Dir: storedir.Dir(namespace, id)}.Number(b.Context())
+		must(b, err)
+	}
 	w.front.SetLatency(roundTripLatency)
 
-	measure("first mount", openTrips, creationTrips+statusTrips, func() { w.mount(p, m) })
+	measure("first mount", openTrips, creationTrips+openedTrips, func() { w.mount(p, m) })
 	write("first")
 	measure("checkpoint", saveTrips, statusTrips, func() { w.save(p) })
 	measure("checkpoint without changes", knownHeadTrips, statusTrips, func() { w.save(p) })
 	write("second")
 	measure("terminate: the final save and the release", saveTrips+commitTrips, statusTrips, unmount)
-	measure("resume on the same node", openTrips, statusTrips, func() { w.mount(p, m) })
+	nameHead()
+	measure("resume on the same node", openTrips, openedTrips, func() { w.mount(p, m) })
 	measure("terminate without changes", knownHeadTrips+commitTrips, statusTrips, unmount)
-	measure("resume on another node", openTrips, statusTrips, func() { other.mount(other.pods[0], m) })
+	nameHead()
+	measure("resume on another node", openTrips, openedTrips, func() { other.mount(other.pods[0], m) })
 	must(b, other.pods[0].clear())
 	publish(b, r.part("round-trips", nil))
 }
