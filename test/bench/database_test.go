@@ -81,6 +81,7 @@ func (w *copiesWorld) measureBusyWorkspace() (out busyResult) {
 	}
 	database := filepath.Join(w.mountPath(p), "app.db")
 	out.files, out.databaseBytes = trees*w.scale.large.files, w.createDatabase(database, rows)
+	w.save(p)            // a revocation would not wait for so long a save
 	must(w.b, p.clear()) // the automatic saves of the installation have lengthened the interval
 	w.mount(p, m)
 	savedAt := func() time.Time {
