@@ -327,7 +327,7 @@ class Environment(BaseEnvironment):
             self.trial_paths.reward_text_path.write_text("0")
 
     async def download_dir_filtered(self, *, source_dir: str, target_dir: Path | str, **filters: Any) -> None:
-        """Copies the selected files of a directory. Those of a full root are selected here, which needs no space there."""
+        """Copies the selected files of a directory. For a full root it selects on the host, which needs no space."""
         self._is_verifying = False
         if not await self._is_full():
             await super().download_dir_filtered(source_dir=source_dir, target_dir=target_dir, **filters)
