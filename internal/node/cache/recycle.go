@@ -31,7 +31,8 @@ func (c *Cache) Recycle(dir string, isSuitable func(dir string) bool) (bytes int
 	if err := os.Rename(filepath.Join(old, treeDir), dir); err != nil {
 		return 0, err
 	}
-	return max(bytes, 1), os.Rename(filepath.Join(old, notesDir), NotesOf(dir))
+	bytes = max(bytes, 1) // 0 would mean that dir is still empty
+	return bytes, os.Rename(filepath.Join(old, notesDir), NotesOf(dir))
 }
 
 func (c *Cache) withdrawNewest(isSuitable func(dir string) bool) (dir string, bytes int64, err error) {

@@ -47,8 +47,8 @@ func listCopyUps(layer string) (files []inheritedFile) {
 	if layer == "" {
 		return nil
 	}
+	_ = os.Mkdir(cache.NotesOf(layer), 0o700) // the layer of a snapshot has no notes yet
 	// On a full disk, list is nil and its methods fail, so that each mount searches.
-	_ = os.Mkdir(cache.NotesOf(layer), 0o700)
 	list, _ := os.OpenFile(filepath.Join(cache.NotesOf(layer), copyUpListFile), os.O_RDWR|os.O_CREATE, 0o600)
 	defer list.Close()
 	_ = unix.Flock(int(list.Fd()), unix.LOCK_EX) // concurrent forks wait for one search

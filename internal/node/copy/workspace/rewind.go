@@ -64,7 +64,7 @@ func (w *workspace) beginRewind(ctx context.Context) (*stored.Head, error) {
 		return nil, ctx.Err()
 	case err != nil:
 		w.failRewind(pending.Rewind, err)
-	case w.target.Request != 0:
+	case w.target.Request != 0: // nothing is verified if the rewind has ended during the save
 		w.verifiedRewind = w.target.Request
 		w.try(presentSaved) // unless the rewind has ended meanwhile
 	}
