@@ -2,6 +2,7 @@ package agent_test
 
 import (
 	"fmt"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
@@ -29,21 +32,45 @@ import (
 func mustEqualFullSave(p *agenttest.Pod, after string) {
 	t := p.N.T
 	t.Helper()
-	saved := mustSave(p, "w").Newest().Root
-	header, err := layer.ReadHeader(t.Context(), openStored(p.N, workspaceRef).Changes)
+	mustSave(p, "w")
+	saved := openStored(p.N, workspaceRef).Changes
+	header, err := layer.ReadHeader(t.Context(), saved)
 	must(t, err)
+	full := saveInFull(t, copyDir(p)+"/disk/upper", header)
+	if full.Root != saved.Root && withoutOverlayHints(t, full, header) != withoutOverlayHints(t, saved, header) {
+		t.Fatalf("after %s, a full save has %s, and the checkpoint %s", after, full.Root, saved.Root)
+	}
+}
 
-	upper, err := beneath.OpenRoot(copyDir(p) + "/disk/upper")
+func saveInFull(t testing.TB, dir string, like layer.Header) layer.Tree {
+	t.Helper()
+	upper, err := beneath.OpenRoot(dir)
 	must(t, err)
 	defer upper.Close()
 	base, err := beneath.OpenRoot(t.TempDir())
 	must(t, err)
 	defer base.Close()
-	options := upperdir.SaveOptions{Header: layer.Header{Base: header.Base, Owner: header.Owner}}
-	full, err := upperdir.Save(t.Context(), &packtest.Memory{}, upperdir.Stack{Upper: upper, Base: base}, options)
-	if must(t, err); full.Root != saved {
-		t.Fatalf("after %s, a full save has %+v, and the checkpoint %s has %+v", after, full, saved, header)
-	}
+	chunks, options := &packtest.Memory{}, upperdir.SaveOptions{Header: layer.Header{Base: like.Base, Owner: like.Owner}}
+	full, err := upperdir.Save(t.Context(), chunks, upperdir.Stack{Upper: upper, Base: base}, options)
+	must(t, err)
+	return layer.Tree{Chunks: chunks, Root: full.Root}
+}
+
+// withoutOverlayHints returns the digest that a tree would have if no directory were marked as impure. overlayfs removes
+// that mark when it lists a directory, which a save rightly does not count as a change.
+func withoutOverlayHints(t testing.TB, tree layer.Tree, header layer.Header) string {
+	t.Helper()
+	dir := t.TempDir()
+	upper, err := beneath.OpenRoot(dir)
+	must(t, err)
+	defer upper.Close()
+	_, err = upperdir.Restore(t.Context(), tree, upperdir.Stack{Upper: upper}, upperdir.RestoreOptions{Owner: header.Owner, SetID: true})
+	must(t, err)
+	must(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		_ = unix.Lremovexattr(path, "trusted.overlay.impure") // most entries lack it
+		return err
+	}))
+	return fmt.Sprint(saveInFull(t, dir, header).Root)
 }
 
 //soak:also workspaces
