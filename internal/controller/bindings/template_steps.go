@@ -65,8 +65,7 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 }
 
 // templateProblem returns why a mount cannot have w, which may be nil, as its template asks.
-func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
-	progress := s.progressOf(t.object)[t.digest()]
+func (s *shared) templateProblem(t template, w *v1alpha1.Workspace, progress templateProgress) error {
 	if !progress.applied {
 		step, err := s.nextStep(t, w)
 		switch {

@@ -19,6 +19,8 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 	if !s.Workspaces {
 		return granted, refusalOf(errSnapshotsDisabled())
 	}
+	// The progress is read first: beside a template that is applied, an earlier Workspace would seem deleted or edited.
+	progress := s.progressOf(spec.object)
 	w := s.cachedWorkspace(pod.Namespace, spec.Workspace.Name)
 	if w == nil && !s.workspaces.Synced(pod.Namespace) {
 		if granted.Workspace == "" {
@@ -31,7 +33,7 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 
 	var unmet error
 	if t, hasTemplate := templateOf(spec.object, spec.Mount); hasTemplate {
-		unmet = s.templateProblem(t, w)
+		unmet = s.templateProblem(t, w, progress[t.digest()])
 	}
 	err := access.CheckWorkspace(spec.Workspace.Name, w)
 	// A template that cannot be applied does not unmount the workspace that the Pod already has.
