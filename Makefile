@@ -46,6 +46,8 @@ quickstart: ## run the coding agent's example on a new kind cluster, or on yours
 quickstart-clean: ## remove what `make quickstart` has created, with all stored files
 	@tools/quickstart clean
 
+GENERATE_PYTHON = cd python && PYTHONPATH=$$($(ASSET) unasync) $(ASSET) python-test -- python generate.py
+
 ### Build
 build: ## compile the commands and the runners into bin/
 	$(BUILD) -o bin/ ./cmd/...
@@ -55,8 +57,10 @@ image: ## build the Dockerfile on a private engine: bin/image-ARCH.tar and bin/r
 wheel: ## build the Python client into bin/python/ (python3-venv)
 	@rm -rf bin/python
 	$(ASSET) python-build -- python -m build --quiet --wheel --outdir bin/python python
-generate: ## generate the CRDs from their Go types
+generate: generate-python ## generate the CRDs from their Go types, and Python's blocking classes
 	$(ASSET) controller-gen -- controller-gen object crd paths=./api/... output:crd:dir=charts/node-mounts/files
+generate-python:
+	$(GENERATE_PYTHON)
 docs: ## generate docs/reference/ from the code
 	go run ./internal/dev/docgen
 site: ## build the documentation site into bin/site/; `make site-serve` previews it (python3-venv)
@@ -90,6 +94,7 @@ check-lint:
 	@for m in . $(MODULES); do (set -x; cd $$m && GOGC=400 GOMEMLIMIT=4GiB $(ASSET) golangci-lint -- golangci-lint run ./...) || exit; done
 check-python: PYTHON_EXAMPLES = ../examples/production ../examples/service
 check-python: $(call assets,kubernetes helm commands) ## lint, type-check and test the Python client (python3-venv, micromamba)
+	$(GENERATE_PYTHON) --check
 	cd python && $(ASSET) python-test -- sh -c 'ruff check . $(PYTHON_EXAMPLES) && ruff format --diff . $(PYTHON_EXAMPLES) && mypy'
 	cd python && PYTHONPATH=$$($(ASSET) openai-agents):$$($(ASSET) frameworks) $(ASSET) python-test -- \
 		mypy $(addprefix src/node_mounts/,deepagents.py openai_agents.py pydantic_ai.py)

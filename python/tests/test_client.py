@@ -44,7 +44,7 @@ from node_mounts import (
 from node_mounts._api import Api, owner_reference
 from node_mounts._bindings import Binding
 from node_mounts._operations import Operations
-from node_mounts._sync import _Transport, run_blocking
+from node_mounts._sync_transport import SyncTransport, run_blocking
 from node_mounts.aio import AsyncClient
 
 HOME = Home("agent", "home/users/$(user)")
@@ -199,7 +199,7 @@ def test_an_interrupt_undoes_nothing(
     async def interrupt(*_: Any, **__: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(_Transport, "watch", interrupt)
+    monkeypatch.setattr(SyncTransport, "watch", interrupt)
     agent.paused = True
     with pytest.raises(KeyboardInterrupt):
         mounts.mount(agent.pod, HOME, user="ada")

@@ -26,7 +26,7 @@ from node_mounts import (
 )
 from node_mounts._errors import api_error
 from node_mounts._operations import Operations
-from node_mounts._sync import _Transport, run_blocking
+from node_mounts._sync_transport import SyncTransport, run_blocking
 from node_mounts.aio import AsyncClient
 
 LARGE = bytes(range(256)) * 4096  # several frames
@@ -95,7 +95,7 @@ def test_the_asyncio_client_awaits_its_writes(snapshot: Snapshot, served: Cluste
 def test_a_refused_request_is_repeated_and_a_truncated_response_leaves_no_file(
     snapshot: Snapshot, served: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Truncates(_Transport):
+    class Truncates(SyncTransport):
         end = 0
         refused = False
 

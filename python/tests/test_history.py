@@ -24,7 +24,7 @@ from node_mounts import (
     WorkspaceWarning,
     _api,
     _errors,
-    _sync,
+    _sync_transport,
 )
 from node_mounts.aio import AsyncClient
 
@@ -118,7 +118,7 @@ def test_concurrent_saves_keep_their_notes(
 def test_a_rewind_whose_response_is_lost_happens_once(
     served: Cluster, mounts: Client, first: Checkpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    request = _sync._Transport.request
+    request = _sync_transport.SyncTransport.request
     losses = [_errors.api_error("Unavailable", "the response is lost")]
 
     async def lossy(self: Any, api: str, method: str, *args: Any, **options: Any) -> Json:
@@ -127,7 +127,7 @@ def test_a_rewind_whose_response_is_lost_happens_once(
             raise losses.pop()
         return response
 
-    monkeypatch.setattr(_sync._Transport, "request", lossy)
+    monkeypatch.setattr(_sync_transport.SyncTransport, "request", lossy)
     monkeypatch.setattr(_api, "RETRY_INTERVAL", 0.05)
     assert mounts.rewind(first.workspace, first, user="ada").previous.digest != first.digest
     assert workspace(served, first)["spec"]["rewind"]["request"] == 1

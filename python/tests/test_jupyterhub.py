@@ -19,7 +19,7 @@ from node_mounts._api import Api
 from node_mounts._deleted_users import check_name
 from node_mounts._held_servers import HeldServers
 from node_mounts._servers import Server, ServerMounts
-from node_mounts._sync import run_blocking
+from node_mounts._sync_transport import run_blocking
 from node_mounts.jupyterhub import GroupFolders, _pod_uid, check_pods, folder_name, server_pod
 
 FOLDERS = GroupFolders(policy="hub")

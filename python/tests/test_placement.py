@@ -20,7 +20,7 @@ from warm_pool import HINT, NODES, READY, WarmPool
 from node_mounts import Empty, Git, Home, NodeMountsError, NoSpaceError, PolicyDeniedError, WaitTimeoutError, Workspace
 from node_mounts._api import POOLS, SANDBOXES, TEMPLATES, Api
 from node_mounts._operations import Operations
-from node_mounts._sync import run_blocking
+from node_mounts._sync_transport import run_blocking
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient, _opening, _temporary
 
 RBAC = "rbac.authorization.k8s.io"

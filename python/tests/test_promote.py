@@ -15,7 +15,7 @@ from cluster import Cluster, Json, adas, until
 
 from node_mounts import Checkpoint, Client, MountError, ParentChangedError, Process, Rewound, Workspace
 from node_mounts._export import Export
-from node_mounts._sync import run_blocking
+from node_mounts._sync_transport import run_blocking
 from node_mounts.sandboxes import _rewind
 from node_mounts.sandboxes._pause import Report
 

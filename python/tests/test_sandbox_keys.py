@@ -9,7 +9,7 @@ from cluster import Json
 from node_mounts import MountError, Secret
 from node_mounts._errors import api_error, mount_error, warn
 from node_mounts._keys import SECRETS_ANNOTATION, Keys
-from node_mounts._sync import run_blocking
+from node_mounts._sync_transport import run_blocking
 
 ENTRIES = {"keys": Secret("keys", "ada-keys").to_dict()}
 WITHOUT_SECRETS = {"annotations": {SECRETS_ANNOTATION: ""}}

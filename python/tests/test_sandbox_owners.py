@@ -6,7 +6,7 @@ from test_client import add_claim
 
 from node_mounts import Client, Empty, PolicyDeniedError
 from node_mounts._scope import OWNER_LABEL
-from node_mounts._sync import run_blocking
+from node_mounts._sync_transport import run_blocking
 from node_mounts.sandboxes._claims import Claims
 from node_mounts.sandboxes._request import Request
 from node_mounts.sandboxes._session import Session

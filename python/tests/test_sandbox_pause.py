@@ -4,7 +4,7 @@ import pytest
 from k8s_agent_sandbox.commands._process_stubs import process_pb2
 
 from node_mounts import NodeMountsError, Process
-from node_mounts._sync import run_blocking
+from node_mounts._sync_transport import run_blocking
 from node_mounts.sandboxes._pause import Report, _read_report
 
 

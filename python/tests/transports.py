@@ -4,10 +4,10 @@ from cluster import Cluster, Json
 from kubernetes import config
 
 from node_mounts._errors import api_error
-from node_mounts._sync import _Transport
+from node_mounts._sync_transport import SyncTransport
 
 
-class LosesResponse(_Transport):
+class LosesResponse(SyncTransport):
     """Loses the first response to one verb, or to every method if that is "all"."""
 
     def __init__(self, cluster: Cluster, verb: str) -> None:

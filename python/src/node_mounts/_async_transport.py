@@ -1,8 +1,12 @@
+"""What the classes for asyncio need of the event loop. _sync_transport has the same names for their blocking twins."""
+
 import asyncio
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
-from typing import Any
+import weakref
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import wraps
+from typing import Any, Generic, ParamSpec, TypeVar
 
 import aiohttp
 from kubernetes_asyncio import client, config
@@ -10,6 +14,68 @@ from kubernetes_asyncio import client, config
 from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, Repeated, T, response_error, with_headers
 from ._errors import api_error
 from ._types import Json
+
+P = ParamSpec("P")
+M = TypeVar("M", bound=AbstractAsyncContextManager[Any, None])
+
+
+def run_async(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    """Marks a coroutine of the shared logic. The generated blocking class passes it to `run_blocking`."""
+    return work
+
+
+def close_when_dropped(owner: object, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Runs `close` in the present event loop once `owner` is freed, which can happen in any thread."""
+    loop = asyncio.get_running_loop()
+
+    def close_soon() -> None:
+        with suppress(RuntimeError):  # the event loop is closed
+            loop.call_soon_threadsafe(lambda: loop.create_task(close()))
+
+    weakref.finalize(owner, close_soon)
+
+
+def as_context_manager(method: Callable[P, Coroutine[Any, Any, M]]) -> "Callable[P, Mounting[M]]":
+    """Lets `async with` take a call, without an `await` before it."""
+
+    @wraps(method)
+    def call(*args: P.args, **options: P.kwargs) -> Mounting[M]:
+        return Mounting(method(*args, **options))
+
+    return call
+
+
+class Mounting(Coroutine[Any, Any, M], Generic[M]):
+    """The coroutine that `AsyncClient.mount` and `AsyncClient.fork` return.
+
+    To keep the mounts, await it or run it as a task. To unmount at the end of a block, use it with `async with`.
+    Unmounting does not discard changes.
+    """
+
+    def __init__(self, work: Coroutine[Any, Any, M]) -> None:
+        self._work = work
+
+    def __await__(self) -> Generator[Any, None, M]:
+        return self._work.__await__()
+
+    def send(self, value: Any) -> Any:
+        """Resumes the coroutine. The event loop calls this method."""
+        return self._work.send(value)
+
+    def throw(self, *args: Any) -> Any:
+        """Raises an exception inside the coroutine. The event loop calls this method."""
+        return self._work.throw(*args)
+
+    def close(self) -> None:
+        """Closes the coroutine. Nothing is unmounted."""
+        self._work.close()
+
+    async def __aenter__(self) -> M:
+        self._mounted = await self._work
+        return self._mounted
+
+    async def __aexit__(self, *exception: Any) -> None:
+        await self._mounted.__aexit__(*exception)
 
 
 class AsyncTransport:

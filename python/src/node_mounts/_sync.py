@@ -1,30 +1,26 @@
-import json
-import threading
-import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
-from contextlib import contextmanager
+# Code generated from _async.py by `make generate`. DO NOT EDIT.
+
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Self
 
-import urllib3
-from kubernetes import client, config
+from kubernetes.client import ApiClient
 
-from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, Repeated, T, response_error, with_headers
-from ._errors import NodeMountsError, api_error
+from ._errors import NodeMountsError
 from ._export import MAX_READ_BYTES
 from ._history import promotion_overrides
 from ._input import Duration
 from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
+from ._sync_transport import SyncTransport, as_context_manager, run_blocking
 from ._types import (
     ArchiveSummary,
     Checkpoint,
     Copy,
     Destination,
     Diff,
-    Json,
     Listing,
     Loss,
     Output,
@@ -41,9 +37,9 @@ from ._workspaces import log_progress
 
 
 class Client:
-    """Mounts directories into running Pods, and manages workspaces and snapshots. Threads may share a client.
+    """Mounts directories into running Pods, and manages workspaces and snapshots.
 
-    The constructor takes these arguments:
+    Threads, or the tasks of one event loop, may share a client. The constructor takes these arguments:
 
     - `policy` names the MountPolicy that authorizes the calls.
     - `namespace` applies to names without a namespace. It defaults to the namespace of the service account or
@@ -61,8 +57,9 @@ class Client:
     - `timeout`, like every duration, is a number of seconds or a `timedelta`.
 
     Calls raise `InvalidArgumentError` for an invalid argument, `MountError` if the operation fails, `ApiError` if a
-    Kubernetes request fails, and `WaitTimeoutError` after `timeout`. A call that fails or is interrupted undoes
-    nothing, and is safe to repeat. A deletion returns whether it has found anything, and warns if it has not.
+    Kubernetes request fails, and `WaitTimeoutError` after `timeout`. A call that fails, is interrupted or is
+    canceled undoes nothing, and is safe to repeat. A deletion returns whether it has found anything, and warns if it
+    has not.
     """
 
     def __init__(
@@ -70,14 +67,14 @@ class Client:
         *,
         policy: str = "default",
         namespace: str | None = None,
-        api_client: client.ApiClient | None = None,
+        api_client: ApiClient | None = None,
         progress: Callable[[Progress], object] = log_progress,
     ) -> None:
-        self._owns_api_client = api_client is None
-        self._api_client = api_client or client.ApiClient(_load_configuration())
+        self._transport = SyncTransport(api_client)
         namespace = namespace or ("default" if api_client else default_namespace())
-        self._call = partial(Operations, _Transport(self._api_client), policy, namespace, progress)
+        self._call = partial(Operations, self._transport, policy, namespace, progress)
 
+    @as_context_manager
     def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: Duration = 120) -> "Mounted":
         """Mounts directories into a Pod or a sandbox, and waits until all of them are mounted.
 
@@ -143,6 +140,7 @@ class Client:
         """
         return run_blocking(self._call(timeout).snapshot(of, target, name, ttl, user))
 
+    @as_context_manager
     def fork(
         self,
         workspace: Checkpoint | str,
@@ -535,8 +533,7 @@ class Client:
 
     def close(self) -> None:
         """Closes the client's connections, unless you passed `api_client`. Nothing is unmounted."""
-        if self._owns_api_client:
-            self._api_client.close()
+        run_blocking(self._transport.close())
 
     def __enter__(self) -> Self:
         return self
@@ -547,7 +544,7 @@ class Client:
 
 @dataclass(frozen=True)
 class Mounted:
-    """The result of `Client.mount` or `Client.fork`.
+    """The result of a client's `mount` or `fork`.
 
     As a context manager, it unmounts the targets at the end of the block. Unmounting does not discard changes.
     """
@@ -578,84 +575,3 @@ class Mounted:
             self.unmount()
         except NodeMountsError as error:
             note_failed_unmount(original, error)
-
-
-def _load_configuration() -> client.Configuration:
-    configuration = client.Configuration()
-    try:
-        config.load_incluster_config(client_configuration=configuration)
-    except config.ConfigException:
-        try:
-            config.load_kube_config(client_configuration=configuration)
-        except config.ConfigException as error:
-            raise api_error("NoConfiguration", f"there is no service account and no kubeconfig: {error}") from None
-    return configuration
-
-
-def run_blocking(work: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine that never suspends. Unlike asyncio.run, this also works in a notebook's event loop."""
-    try:
-        work.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
-    raise AssertionError("an operation awaited something other than its transport")
-
-
-class _Transport:
-    def __init__(self, api_client: client.ApiClient) -> None:
-        self._api_client = api_client
-
-    @contextmanager
-    def _open(
-        self, api: str, method: str, seconds: Any, *args: Any, headers: dict[str, str] | None = None, **options: Any
-    ) -> Iterator[Any]:
-        call = getattr(getattr(client, api)(with_headers(self._api_client, headers)), method)
-        try:
-            response = call(*args, _preload_content=False, _request_timeout=seconds, **options)
-            try:
-                if response.status >= 300:
-                    raise response_error(response.status, response.data)
-                yield response
-            finally:
-                response.close()
-                response.release_conn()
-        except client.ApiException as error:
-            raise response_error(error.status, error.body or error.reason) from error
-        except (urllib3.exceptions.HTTPError, OSError) as error:
-            raise api_error("Unavailable", str(error)) from error
-
-    async def request(self, api: str, method: str, *args: Any, **options: Any) -> Json:
-        with self._open(api, method, REQUEST_TIMEOUT, *args, **options) as response:
-            return dict(json.loads(response.data))
-
-    async def watch(self, until: Callable[[Json], bool], seconds: int, *args: Any, **options: Any) -> None:
-        options |= {"watch": True, "timeout_seconds": seconds}
-        method = "list_namespaced_custom_object"
-        with self._open("CustomObjectsApi", method, seconds + REQUEST_TIMEOUT, *args, **options) as response:
-            for line in response:
-                if until(json.loads(line)):
-                    return
-
-    async def proxy(self, headers: dict[str, str], *args: Any, **options: Any) -> AsyncGenerator[bytes, None]:
-        method, timeout = "connect_get_namespaced_service_proxy_with_path", (REQUEST_TIMEOUT, STREAM_TIMEOUT)
-        with self._open("CoreV1Api", method, timeout, *args, headers=headers, **options) as response:
-            for chunk in response.stream():
-                yield chunk
-
-    async def sleep(self, seconds: float) -> None:
-        time.sleep(seconds)  # noqa: ASYNC251 (there is no event loop)
-
-    async def blocking(self, function: Callable[[], T]) -> T:
-        return function()
-
-    def repeat(self, seconds: float, work: Repeated) -> Callable[[], object]:
-        stopped = threading.Event()
-
-        def run() -> None:
-            while not stopped.wait(seconds):
-                if not run_blocking(work()):
-                    return
-
-        threading.Thread(target=run, name="node-mounts", daemon=True).start()
-        return stopped.set

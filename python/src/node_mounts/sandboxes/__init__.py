@@ -3,7 +3,7 @@
 Install `node-mounts[sandboxes]` to use them.
 """
 
-# _sync and _async subclass the SDK, and only pass the calls on. The rest is written once, as coroutines (see _api):
+# _async subclasses the SDK and only passes the calls on, and _sync is generated from it. The rest is shared (see _api):
 # _claims implements the calls of a client, _opening gets a claim with its mounts, and _update changes those of a
 # running sandbox. _session manages the mounts and the sleep of one sandbox, _lease postpones the expiry of its claim,
 # _keys records which Secrets a wake may mount, and _runtime runs its commands. _rewind rewinds its workspaces, _root

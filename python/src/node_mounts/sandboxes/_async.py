@@ -8,11 +8,12 @@ from k8s_agent_sandbox.models import (
     SandboxConnectionConfig,
 )
 
+from .._async import AsyncClient
+from .._async_transport import run_async
 from .._input import Duration, to_seconds
 from .._mounts import Mount
 from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
-from ..aio import AsyncClient
 from ._async_parts import Commands, Connector, Files, Watcher
 from ._claims import END_TIMEOUT, Claims
 from ._connection import AsyncConnection, connect
@@ -24,9 +25,14 @@ from ._upstream import patch_against
 
 
 class AsyncSandbox(SdkSandbox):
-    """A sandbox with mounts, for asyncio. It comes from `AsyncSandboxClient.create_sandbox`.
+    """A sandbox with mounts. It extends the SDK's class of the same name, and comes from `create_sandbox`.
 
-    `Sandbox` documents the arguments and exceptions.
+    One mount is the working directory. Commands start there, and `files` is confined to it. The keys of all mounted
+    Secrets are environment variables of each command.
+
+    Methods that take a `target` act on the workspace at that target. The default is the workspace of the `Checkpoint`
+    that you pass, or else the working directory. These methods raise `WorkspaceRequiredError` if the target is a
+    writable copy but not a workspace. A duration is a number of seconds or a `timedelta`.
     """
 
     def __init__(self, claims: Claims, session: Session, **options: Any) -> None:
@@ -63,7 +69,12 @@ class AsyncSandbox(SdkSandbox):
     def commands(self) -> Commands:
         """Runs commands in the sandbox, and wakes the sandbox if it sleeps.
 
-        See `Sandbox.commands` for details.
+        `commands.run(command)` waits for the command, and returns its output and exit code. `commands.start(command)`
+        returns a handle to the running process. Both accept `env` for additional environment variables, `cwd` for
+        another directory, and `run_as` for another user (only if the container runs as root).
+
+        After `timeout` seconds, `run` kills the command and raises `CommandTimeoutError`, which has the output so far.
+        With `command_timeout` in its place, `run` returns that output in a result whose `timed_out` is true.
         """
         return Commands(self, self._runtime)
 
@@ -75,9 +86,9 @@ class AsyncSandbox(SdkSandbox):
     async def connect(self, port: int, *, timeout: Duration = 60) -> AsyncConnection:
         """Opens a TCP connection to a server in the sandbox, and wakes the sandbox if it sleeps.
 
-        See `Sandbox.connect` for details.
+        The server may listen only on loopback. Raises `ConnectionRefusedError` if no server has the port.
         """
-        return AsyncConnection(await connect(self.commands, port, to_seconds(timeout)))
+        return AsyncConnection(await run_async(connect(self.commands, port, to_seconds(timeout))))
 
     @property
     def workspaces(self) -> Mapping[str, str]:
@@ -92,30 +103,32 @@ class AsyncSandbox(SdkSandbox):
     async def mount(self, *mounts: Mount, timeout: Duration = 120) -> None:
         """Adds mounts to the sandbox, and waits until they are mounted.
 
-        See `Sandbox.mount` for details.
+        Raises `MountError` if a mount fails. Correct the call and repeat it, or unmount the failed target.
         """
-        await self._session.mount(mounts, to_seconds(timeout))
-        await check_root(self._runtime)
+        await run_async(self._session.mount(mounts, to_seconds(timeout)))
+        await run_async(check_root(self._runtime))
 
     async def unmount(self, *targets: str, timeout: Duration = 120) -> None:
         """Unmounts `targets`, and waits for the unmounts and final saves.
 
-        See `Sandbox.unmount` for details.
+        Raises `InvalidArgumentError` for the working directory or the root, and `HeldError` if a process still uses a
+        mount.
         """
-        await self._session.unmount(targets, to_seconds(timeout))
+        await run_async(self._session.unmount(targets, to_seconds(timeout)))
 
     async def checkpoint(
         self, note: str | None = None, *, target: str | None = None, timeout: Duration = 600
     ) -> Checkpoint:
         """Saves a workspace, and returns a checkpoint that contains everything written before the call.
 
-        See `Sandbox.checkpoint` for details.
+        `note` describes the checkpoint in one line of at most 200 bytes. If no file changed and there is no new note,
+        the call returns the newest existing checkpoint. Raises `MountError` if the save fails.
         """
-        return await self._session.checkpoint(note, target, to_seconds(timeout))
+        return await run_async(self._session.checkpoint(note, target, to_seconds(timeout)))
 
     async def checkpoints(self, *, target: str | None = None, timeout: Duration = 120) -> list[Checkpoint]:
         """Lists the checkpoints that a workspace keeps, oldest first."""
-        return await self._session.checkpoints(target, to_seconds(timeout))
+        return await run_async(self._session.checkpoints(target, to_seconds(timeout)))
 
     async def rewind(
         self,
@@ -127,10 +140,14 @@ class AsyncSandbox(SdkSandbox):
     ) -> Rewound:
         """Restores a workspace's files to a checkpoint.
 
-        See `Sandbox.rewind` for details.
+        The current state is saved first. To undo the rewind, rewind to the result's `previous`.
+
+        Raises `CheckpointNotFoundError` if the checkpoint is not in the history, and `WorkspaceBusyError` if processes
+        use the workspace. With `stop_processes=True`, the call terminates those processes instead, and lists them in
+        the result's `stopped`.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, to_seconds(timeout))
-        return await rewind.to_checkpoint(checkpoint, target)
+        return await run_async(rewind.to_checkpoint(checkpoint, target))
 
     @overload
     async def fork(self, checkpoint: Checkpoint | int | None = None, *, timeout: Duration = 600) -> "AsyncSandbox": ...
@@ -145,9 +162,14 @@ class AsyncSandbox(SdkSandbox):
     ) -> Any:
         """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace.
 
-        See `Sandbox.fork` for details.
+        With `count`, the call returns a list of that many sandboxes. Each workspace is saved once and forked from its
+        current state. If you pass `checkpoint`, the workspace that it belongs to is forked from that checkpoint
+        instead.
+
+        Raises `WorkspaceRequiredError` if the sandbox mounts a writable copy that is not a workspace. If the call fails
+        or is interrupted, it deletes all sandboxes and forks that it created.
         """
-        return await self._claims.fork(self, checkpoint, count, to_seconds(timeout))
+        return await run_async(self._claims.fork(self, checkpoint, count, to_seconds(timeout)))
 
     async def promote(
         self,
@@ -161,21 +183,29 @@ class AsyncSandbox(SdkSandbox):
     ) -> Rewound:
         """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
 
-        See `Sandbox.promote` for details.
+        `winner` keeps running. To undo the promotion, rewind to the result's `previous`.
+
+        Raises `ParentChangedError` if the workspace's files or Git refs have changed since the fork, or since the
+        fork's last promotion. Logs, caches and build output that Git ignores do not count, and in a root only the
+        image's WORKDIR does. `force=True` drops all changes, and `overwrite_ignored=True` those to files that Git
+        ignores. The result names them.
+
+        Raises `WorkspaceBusyError` if processes use the workspace. With `stop_processes=True`, the call terminates
+        those processes instead, once it has checked for changes.
         """
         rewind = self._claims.rewind(self._runtime, stop_processes, to_seconds(timeout))
-        return await rewind.to_fork(winner, target, force, overwrite_ignored)
+        return await run_async(rewind.to_fork(winner, target, force, overwrite_ignored))
 
     async def pin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Protects a checkpoint from pruning until you call `unpin`.
 
-        See `Sandbox.pin` for details.
+        Raises `LimitExceededError` if the workspace would exceed 16 pins or its history budget.
         """
-        await self._session.pin(checkpoint, target, to_seconds(timeout))
+        await run_async(self._session.pin(checkpoint, target, to_seconds(timeout)))
 
     async def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Removes a checkpoint's pin, if any."""
-        await self._session.unpin(checkpoint, target, to_seconds(timeout))
+        await run_async(self._session.unpin(checkpoint, target, to_seconds(timeout)))
 
     async def diff(
         self,
@@ -187,9 +217,11 @@ class AsyncSandbox(SdkSandbox):
     ) -> Diff:
         """Saves a workspace, and lists its changed files.
 
-        See `Sandbox.diff` for details.
+        `since` is the checkpoint to compare with. It defaults to the base commit or image, or for a fork to the state
+        that was forked. Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores,
+        and names them in `ignored_paths`.
         """
-        return await self._session.diff(since, target, ignored, to_seconds(timeout))
+        return await run_async(self._session.diff(since, target, ignored, to_seconds(timeout)))
 
     async def patch(
         self,
@@ -202,70 +234,93 @@ class AsyncSandbox(SdkSandbox):
     ) -> PatchSummary:
         """Saves a workspace, and writes its changes as a patch for `git apply`.
 
-        See `Sandbox.patch` for details.
+        `to` is a path or a binary stream. A file at that path is replaced only on success. After an exception, discard
+        anything that was written to a stream. `diff` describes `since` and `ignored`.
         """
-        return await self._session.patch(to, since, target, ignored, to_seconds(timeout))
+        return await run_async(self._session.patch(to, since, target, ignored, to_seconds(timeout)))
 
     async def archive(
         self, to: Output, path: str = "", *, target: str | None = None, ignored: bool = False, timeout: Duration = 1800
     ) -> ArchiveSummary:
         """Saves a workspace, and writes all its files as a tar, or those of the directory `path`.
 
-        See `Sandbox.archive` for details.
+        `path` is relative to the workspace. Unless `ignored` is true, the tar omits the files that Git ignores. It
+        never includes `.git`. `patch` describes `to`.
         """
-        return await self._session.archive(to, path, target, ignored, to_seconds(timeout))
+        return await run_async(self._session.archive(to, path, target, ignored, to_seconds(timeout)))
 
     async def patch_against(
         self, to: Output, upstream: str, *, target: str | None = None, timeout: Duration = 1800
     ) -> PatchSummary:
         """Writes a patch for `git apply` that omits the changes which a pull, a merge or a rebase has brought in.
 
-        See `Sandbox.patch_against` for details.
+        `upstream` is the remote's branch, such as "origin/main". The patch has all committed and uncommitted
+        work outside submodules, and applies to the newest commit of `upstream` that the work contains. `patch`
+        describes `to`.
+
+        The call saves the workspace, and runs Git in a temporary fork, which takes a Pod from the pool and gets no
+        Secret. It neither changes nor wakes this sandbox. Raises `GitError` if Git fails, or does not know `upstream`.
         """
-        return await patch_against(self._claims, self._session, to, upstream, target, to_seconds(timeout))
+        return await run_async(patch_against(self._claims, self._session, to, upstream, target, to_seconds(timeout)))
 
     async def extend(self, seconds: Duration, *, timeout: Duration = 120) -> None:
         """Keeps the sandbox running for at least `seconds` from now, and wakes it if it sleeps.
 
-        See `Sandbox.extend` for details.
+        Raises `ApiError` if the sandbox has already ended.
         """
-        await self._session.extend(seconds, to_seconds(timeout))
+        await run_async(self._session.extend(seconds, to_seconds(timeout)))
 
     async def instance_id(self, *, timeout: Duration = 120) -> str | None:
         """Returns an ID of the running container, or `None` if no container runs. It never wakes the sandbox.
 
-        See `Sandbox.instance_id` for details.
+        All clients see the same ID. A changed ID means that all earlier processes are gone, for example after sleep, an
+        eviction or a restart.
         """
-        return await self._session.instance_id(to_seconds(timeout))
+        return await run_async(self._session.instance_id(to_seconds(timeout)))
 
     async def suspend(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Puts the sandbox to sleep, which ends its processes, and waits for the final saves.
 
-        See `Sandbox.suspend` for details.
+        `resume` or the next command wakes the sandbox. Raises `WorkspaceRequiredError` unless the working directory and
+        all writable copies are workspaces.
         """
-        await self._session.suspend(to_seconds(timeout))
+        await run_async(self._session.suspend(to_seconds(timeout)))
 
     async def resume(self, *, timeout: Duration = 180) -> None:
         """Wakes a sleeping sandbox in a new Pod from its pool. A sandbox that is awake keeps its Pod."""
-        await self._runtime.resume(to_seconds(timeout))
+        await run_async(self._runtime.resume(to_seconds(timeout)))
 
     async def is_suspended(self, *, timeout: Duration = 120) -> bool:
         """Reports whether the sandbox sleeps, or has ended."""
-        return await self._session.running_claim(to_seconds(timeout)) is None
+        return await run_async(self._session.running_claim(to_seconds(timeout))) is None
 
     async def terminate(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Ends the sandbox, waits for the final saves, and purges the temporary workspaces that it mounts.
 
-        See `Sandbox.terminate` for details.
+        Other workspaces are kept, and sandboxes that were forked from this sandbox keep running. This object cannot
+        wake again. After a `WaitTimeoutError`, repeat the call to keep waiting.
         """
-        await self._claims.terminate(self, to_seconds(timeout))
+        await run_async(self._claims.terminate(self, to_seconds(timeout)))
 
 
 class AsyncSandboxClient(SdkClient[AsyncSandbox]):
-    """Creates and finds sandboxes with mounts, with asyncio. It extends the SDK's `AsyncSandboxClient`.
+    """Creates and finds sandboxes with mounts. It extends the SDK's class of the same name.
 
-    `SandboxClient` documents the arguments and exceptions. Canceling `create_sandbox` releases the claim that the call
-    created.
+    The constructor takes the SDK's arguments, and these:
+
+    - `policy` names the MountPolicy that authorizes the mounts.
+    - `namespace` is the default namespace of the calls.
+    - `mounts` are mounted into every sandbox.
+    - `user`, `shutdown_after_seconds` (eight hours by default) and `idle_timeout` are the defaults for
+      `create_sandbox`.
+    - `token_key` is the service's private key in PEM format. It defaults to `$NODE_MOUNTS_TOKEN_KEY`.
+    - `progress` receives a `Progress` while a call waits for a workspace.
+
+    Without `connection_config`, a client inside the cluster connects to the Pod's address, and a client outside uses
+    `kubectl port-forward`.
+
+    Leaving the client's `with` block ends the sandboxes that this client has created, unless they have an
+    `idle_timeout` or a `claim_name`. It never ends a sandbox that the client has only joined.
     """
 
     sandbox_class = AsyncSandbox
@@ -316,12 +371,24 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
     ) -> AsyncSandbox:
         """Claims a sandbox from `warmpool`, and waits until the client's mounts and `mounts` are mounted.
 
-        See `SandboxClient.create_sandbox` for details.
+        `user` is the user that the service acts for. `workdir` is the target in which commands start. It defaults to
+        the last workspace, or else to the last writable copy, home folder or other directory, in that order.
+        `timeout` is in seconds, as in every other call, and replaces the SDK's `sandbox_ready_timeout`.
+
+        All calls whose working directory is the same workspace get the same sandbox. If that sandbox is already
+        running, mounts are added and removed immediately, and the other arguments apply to its next Pod. If the mounts
+        need a new Pod, for example because the call omits a Secret, the call fails with the reason
+        `ReplacementRequired`. With `replace=True`, it ends the running Pod and its processes instead.
+
+        With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
+        a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes.
+
+        Raises `MountError` if a mount fails. A failed or canceled call releases the claim that it created.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         timeout = sandbox_ready_timeout if timeout is None else timeout
         creation = self._claims.create(warmpool, namespace, to_seconds(timeout), labels, may_replace=replace, **options)
-        sandbox: AsyncSandbox = await creation
+        sandbox: AsyncSandbox = await run_async(creation)
         return sandbox
 
     async def get_sandbox(
@@ -335,10 +402,12 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
     ) -> AsyncSandbox:
         """Returns an existing sandbox with its mounts, even if another process created the sandbox.
 
-        See `SandboxClient.get_sandbox` for details.
+        If the call or the client sets `user`, another user's sandbox raises `PolicyDeniedError`. If a user's sandbox
+        has no mounts, `user` is required. Raises the SDK's `SandboxNotFoundError` if the claim does not exist or has
+        expired. `resolve_timeout` is in seconds.
         """
-        sandbox: AsyncSandbox = await self._claims.get(
-            claim_name, namespace, user, to_seconds(resolve_timeout), warmpool_name
+        sandbox: AsyncSandbox = await run_async(
+            self._claims.get(claim_name, namespace, user, to_seconds(resolve_timeout), warmpool_name)
         )
         return sandbox
 
@@ -347,31 +416,32 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
     ) -> list[str]:
         """Lists the claim names of sandboxes, including forks.
 
-        See `SandboxClient.list_all_sandboxes` for details.
+        If the call or the client sets `user`, only that user's sandboxes are listed.
         """
-        return await self._claims.names(namespace, label_selector, user)
+        return await run_async(self._claims.names(namespace, label_selector, user))
 
     async def delete_sandbox(  # type: ignore[override]  # the SDK's method returns None
         self, claim_name: str, namespace: str | None = None, *, user: str | None = None
     ) -> bool:
         """Ends a sandbox by its claim name, waits for the final saves, and purges its temporary workspaces.
 
-        See `SandboxClient.delete_sandbox` for details.
+        If the call or the client sets `user`, the sandbox must belong to that user. Returns `False` with a warning if
+        there is no such claim. After a failure it also returns `False`, and logs the error as the SDK does.
         """
-        return await self._claims.delete(claim_name, namespace, user)
+        return await run_async(self._claims.delete(claim_name, namespace, user))
 
     async def delete_all(self) -> None:
         """Ends the sandboxes that this client has created, except for those with an `idle_timeout`."""
-        await self._claims.end_own(including_named=True)
+        await run_async(self._claims.end_own(including_named=True))
 
     async def __aexit__(self, *exception: Any) -> None:
         try:
-            await self._claims.end_own(including_named=False)
+            await run_async(self._claims.end_own(including_named=False))
         finally:
             await super().__aexit__(*exception)
 
     async def close(self) -> None:
         """Closes the connections to the sandboxes and to the Kubernetes API."""
-        await self._claims.close()
-        await super().close()
+        await run_async(self._claims.close())
+        await super().close()  # async only
         await self._client.close()

@@ -1,9 +1,9 @@
-"""The commands, files and watcher of a sandbox for asyncio. They pass the SDK's calls on to a Runtime."""
+"""The commands, files and watcher of a sandbox. They pass the SDK's calls on to a Runtime."""
 
 import asyncio
 import weakref
 from collections.abc import AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Any
 
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox as SdkSandbox
@@ -19,6 +19,7 @@ from k8s_agent_sandbox.models import (
 )
 from k8s_agent_sandbox.watcher.async_file_watcher import AsyncFileWatcher
 
+from .._async_transport import close_when_dropped, run_async
 from .._input import Duration, to_seconds, whole_seconds
 from ._directories import MAX_DOWNLOAD_BYTES, LocalPath, download_dir, upload_dir
 from ._failures import is_closed_locally
@@ -28,28 +29,22 @@ from ._process_input import ProcessInput, input_bytes
 from ._runtime import Environment, Runtime, command_flags
 
 
-def _close_soon(loop: asyncio.AbstractEventLoop, runtime: Runtime) -> None:
-    """The garbage collector calls this, in any thread."""
-    with suppress(RuntimeError):  # the event loop is closed
-        loop.call_soon_threadsafe(lambda: loop.create_task(runtime.close()))
-
-
 class Connector:
     """Replaces the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        weakref.finalize(self, _close_soon, asyncio.get_running_loop(), runtime)
+        close_when_dropped(self, runtime.close)  # callers drop a sandbox that can sleep, and do not close it
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._runtime.connector, name)
 
     async def connect(self) -> Any:
-        await self._runtime.prepare()
+        await run_async(self._runtime.prepare())
         return await self._runtime.connector.connect()
 
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
-        response = await self._runtime.send_request(method, endpoint, *args, **options)
+        response = await run_async(self._runtime.send_request(method, endpoint, *args, **options))
         if options.get("stream"):  # the download continues until the SDK closes the response
             release, close = self._runtime.session.lease.hold(), response.aclose
 
@@ -61,7 +56,7 @@ class Connector:
         return response
 
     async def close(self) -> None:
-        await self._runtime.close()
+        await run_async(self._runtime.close())
 
 
 class Files(AsyncFilesystem):
@@ -83,7 +78,7 @@ class Files(AsyncFilesystem):
 
         Each file appears whole or not at all. After a failure, some files may have arrived.
         """
-        await upload_dir(self._commands(), source, path, to_seconds(timeout))
+        await run_async(upload_dir(self._commands(), source, path, to_seconds(timeout)))
 
     async def download_dir(
         self, path: str, destination: LocalPath, timeout: Duration = 600, *, max_bytes: int = MAX_DOWNLOAD_BYTES
@@ -92,7 +87,7 @@ class Files(AsyncFilesystem):
 
         Special files, other mounts, and symlinks that could lead outside are omitted with a `WorkspaceWarning`.
         """
-        await download_dir(self._commands(), path, destination, max_bytes, to_seconds(timeout))
+        await run_async(download_dir(self._commands(), path, destination, max_bytes, to_seconds(timeout)))
 
     def _commands(self) -> "Commands":
         connector: Any = self.connector
@@ -103,7 +98,7 @@ class Watcher(AsyncFileWatcher):
     async def watch(self, path: str = ".", recursive: bool = False) -> AsyncIterator[FileEvent]:
         """Yields the changes in a directory."""
         connector: Any = self.connector
-        events: Any = super().watch(await connector._runtime.resolve(path), recursive)
+        events: Any = super().watch(await run_async(connector._runtime.resolve(path)), recursive)
         async with aclosing(events):
             with with_watch_errors(path):
                 async for event in events:
@@ -122,15 +117,15 @@ class _Process(AsyncProcessHandle):
 
     async def write(self, data: str | bytes, timeout: Duration = 60) -> None:
         """Waits until the input is in the process's pipe or terminal. Raises `BrokenPipeError` after the exit."""
-        await self._monitor.send(self._input.write(input_bytes("data", data), to_seconds(timeout)))
+        await run_async(self._monitor.send(self._input.write(input_bytes("data", data), to_seconds(timeout))))
 
     async def close_stdin(self, timeout: Duration = 60) -> None:
         """Ends the input of a process that has no terminal."""
-        await self._monitor.send(self._input.close(to_seconds(timeout)))
+        await run_async(self._monitor.send(self._input.close(to_seconds(timeout))))
 
     async def resize(self, size: PtySize, timeout: Duration = 60) -> None:
         """Changes the size of the process's terminal."""
-        await self._monitor.send(self._input.resize(size, to_seconds(timeout)))
+        await run_async(self._monitor.send(self._input.resize(size, to_seconds(timeout))))
 
     async def events(self) -> AsyncIterator[ProcessEvent]:
         stop_monitor = self._monitor.on_loss(self.close)
@@ -138,16 +133,16 @@ class _Process(AsyncProcessHandle):
             async for event in super().events():
                 if event.type == "exit":
                     self._release()
-                    await self._monitor.check_exit(event.exit_code)
+                    await run_async(self._monitor.check_exit(event.exit_code))
                 yield event
         except RuntimeError as error:
             self._release()
-            await self._monitor.raise_if_interrupted(error)
+            await run_async(self._monitor.raise_if_interrupted(error))
             raise
         except asyncio.CancelledError as error:
             if is_closed_locally(error):
                 self._release()
-                await self._monitor.raise_if_interrupted(error)
+                await run_async(self._monitor.raise_if_interrupted(error))
             raise
         finally:
             stop_monitor()
@@ -178,7 +173,9 @@ class Commands(AsyncCommandExecutor):
     ) -> ExecutionResult:
         """Runs a shell command at most once, and returns its output and exit code. Timeouts are in seconds."""
         data = None if stdin is None else input_bytes("stdin", stdin)
-        return await self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as), data)
+        return await run_async(
+            self._runtime.run(command, timeout, command_timeout, env, command_flags(cwd, run_as), data)
+        )
 
     async def start(
         self,
@@ -191,5 +188,7 @@ class Commands(AsyncCommandExecutor):
         pty: PtySize | None = None,
     ) -> Any:
         """Starts a shell command, and returns a handle that keeps the sandbox awake while the command runs."""
-        started = await self._runtime.start(command, to_seconds(timeout), env, command_flags(cwd, run_as), pty=pty)
+        started = await run_async(
+            self._runtime.start(command, to_seconds(timeout), env, command_flags(cwd, run_as), pty=pty)
+        )
         return _Process(started, self)

@@ -5,7 +5,7 @@ from typing import Self
 
 from .._errors import invalid_argument, plain_text
 from .._input import Duration, to_seconds
-from .._sync import run_blocking
+from .._sync_transport import run_blocking
 from ._tools import AnyCommands, Tool, ToolError
 
 MAX_PORT = 65535

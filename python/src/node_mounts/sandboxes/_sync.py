@@ -1,3 +1,5 @@
+# Code generated from _async.py by `make generate`. DO NOT EDIT.
+
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast, overload
 
@@ -10,7 +12,8 @@ from k8s_agent_sandbox.sandbox_client import SandboxClient as SdkClient
 
 from .._input import Duration, to_seconds
 from .._mounts import Mount
-from .._sync import Client, run_blocking
+from .._sync import Client
+from .._sync_transport import run_blocking
 from .._types import ArchiveSummary, Checkpoint, Diff, Loss, Output, PatchSummary, Progress, Rewound
 from .._workspaces import log_progress
 from ._claims import END_TIMEOUT, Claims
@@ -24,7 +27,7 @@ from ._upstream import patch_against
 
 
 class Sandbox(SdkSandbox):
-    """A sandbox with mounts. It extends the SDK's `Sandbox`, and comes from `SandboxClient.create_sandbox`.
+    """A sandbox with mounts. It extends the SDK's class of the same name, and comes from `create_sandbox`.
 
     One mount is the working directory. Commands start there, and `files` is confined to it. The keys of all mounted
     Secrets are environment variables of each command.
@@ -301,7 +304,7 @@ class Sandbox(SdkSandbox):
 
 
 class SandboxClient(SdkClient[Sandbox]):
-    """Creates and finds sandboxes with mounts. It extends the SDK's `SandboxClient`.
+    """Creates and finds sandboxes with mounts. It extends the SDK's class of the same name.
 
     The constructor takes the SDK's arguments, and these:
 
@@ -380,7 +383,7 @@ class SandboxClient(SdkClient[Sandbox]):
         With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
         a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes.
 
-        Raises `MountError` if a mount fails. A failed call releases the claim that it created.
+        Raises `MountError` if a mount fails. A failed or canceled call releases the claim that it created.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         timeout = sandbox_ready_timeout if timeout is None else timeout
@@ -389,7 +392,13 @@ class SandboxClient(SdkClient[Sandbox]):
         return sandbox
 
     def get_sandbox(
-        self, claim_name: str, namespace: str | None = None, resolve_timeout: Duration = 30, *, user: str | None = None
+        self,
+        claim_name: str,
+        namespace: str | None = None,
+        resolve_timeout: Duration = 30,
+        warmpool_name: str | None = None,
+        *,
+        user: str | None = None,
     ) -> Sandbox:
         """Returns an existing sandbox with its mounts, even if another process created the sandbox.
 
@@ -397,7 +406,9 @@ class SandboxClient(SdkClient[Sandbox]):
         has no mounts, `user` is required. Raises the SDK's `SandboxNotFoundError` if the claim does not exist or has
         expired. `resolve_timeout` is in seconds.
         """
-        sandbox: Sandbox = run_blocking(self._claims.get(claim_name, namespace, user, to_seconds(resolve_timeout)))
+        sandbox: Sandbox = run_blocking(
+            self._claims.get(claim_name, namespace, user, to_seconds(resolve_timeout), warmpool_name)
+        )
         return sandbox
 
     def list_all_sandboxes(
@@ -428,3 +439,8 @@ class SandboxClient(SdkClient[Sandbox]):
             run_blocking(self._claims.end_own(including_named=False))
         finally:
             super().__exit__(*exception)
+
+    def close(self) -> None:
+        """Closes the connections to the sandboxes and to the Kubernetes API."""
+        run_blocking(self._claims.close())
+        self._client.close()

@@ -1,7 +1,11 @@
-"""The commands, files and watcher of a blocking sandbox. They pass the SDK's calls on to a Runtime."""
+# Code generated from _async_parts.py by `make generate`. DO NOT EDIT.
 
+"""The commands, files and watcher of a sandbox. They pass the SDK's calls on to a Runtime."""
+
+import asyncio
 import weakref
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 from k8s_agent_sandbox.commands._process_handle import ProcessHandle
@@ -18,8 +22,9 @@ from k8s_agent_sandbox.sandbox import Sandbox as SdkSandbox
 from k8s_agent_sandbox.watcher.file_watcher import FileWatcher
 
 from .._input import Duration, to_seconds, whole_seconds
-from .._sync import run_blocking
+from .._sync_transport import close_when_dropped, run_blocking
 from ._directories import MAX_DOWNLOAD_BYTES, LocalPath, download_dir, upload_dir
+from ._failures import is_closed_locally
 from ._file_errors import with_watch_errors
 from ._paths import ListingConnector, check_names_file
 from ._process_input import ProcessInput, input_bytes
@@ -27,12 +32,11 @@ from ._runtime import Environment, Runtime, command_flags
 
 
 class Connector:
-    """Stands in for the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
+    """Replaces the SDK's connector, so that every call for files reaches the current Pod and its workdir."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        # Callers drop a sandbox that can sleep, and do not close it.
-        weakref.finalize(self, lambda: run_blocking(runtime.close()))
+        close_when_dropped(self, runtime.close)  # callers drop a sandbox that can sleep, and do not close it
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._runtime.connector, name)
@@ -66,7 +70,10 @@ class Files(Filesystem):
     def list(self, path: str, timeout: Duration = 60) -> list[FileEntry]:
         """Lists a directory."""
         connector: Any = ListingConnector(self.connector, path)
-        return Filesystem(connector, self.tracer, self.trace_service_name).list(path, whole_seconds(timeout, "timeout"))
+        entries: list[FileEntry] = Filesystem(connector, self.tracer, self.trace_service_name).list(
+            path, whole_seconds(timeout, "timeout")
+        )
+        return entries
 
     def upload_dir(self, source: LocalPath, path: str = ".", timeout: Duration = 600) -> None:
         """Copies the contents of a local directory into the directory `path`, which keeps its other files.
@@ -93,13 +100,15 @@ class Watcher(FileWatcher):
     def watch(self, path: str = ".", recursive: bool = False) -> Iterator[FileEvent]:
         """Yields the changes in a directory."""
         connector: Any = self.connector
-        resolved = run_blocking(connector._runtime.resolve(path))
-        with with_watch_errors(path):
-            yield from super().watch(resolved, recursive)
+        events: Any = super().watch(run_blocking(connector._runtime.resolve(path)), recursive)
+        with closing(events):
+            with with_watch_errors(path):
+                for event in events:
+                    yield event
 
 
 class _Process(ProcessHandle):
-    """Keeps the sandbox awake until its exit has been read, or it is closed or dropped."""
+    """Keeps the sandbox awake until the process's exit has been read, or the handle is closed or dropped."""
 
     def __init__(self, started: ProcessHandle, commands: "Commands") -> None:
         vars(self).update(vars(started))
@@ -131,6 +140,11 @@ class _Process(ProcessHandle):
         except RuntimeError as error:
             self._release()
             run_blocking(self._monitor.raise_if_interrupted(error))
+            raise
+        except asyncio.CancelledError as error:
+            if is_closed_locally(error):
+                self._release()
+                run_blocking(self._monitor.raise_if_interrupted(error))
             raise
         finally:
             stop_monitor()
