@@ -56,7 +56,7 @@ linters:
             - "!${config-path}/{api,client,cmd}/**"
             - "!${config-path}/internal/{cli,k8s,node/kube,contract/agentconfig,dev/demo,dev/kubetest}/**"
             - "!${config-path}/internal/controller/{access,bindings,catalog,checks,controllercmd,exports}/**"
-            - "!${config-path}/internal/controller/{holders,informers,retention,snapshots,workers,workspaces}/**"
+            - "!${config-path}/internal/controller/{holders,informers,retention,sandboxes,snapshots,workers,workspaces}/**"
             - "!${config-path}/test/{apiserver,bench,chart,clients,crowd,e2e,node,system,teams}/**"
           deny:
             - pkg: k8s.io/api/

@@ -101,19 +101,8 @@ func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) 
 	if err != nil {
 		return nil, err
 	}
-	for i, m := range o.Spec.Mounts {
-		cleanAddresses(m)
-		if err := c.checkWorkspaceExists(ctx, m, current); err != nil {
-			return nil, err
-		}
-		if m.Workspace != nil && m.Workspace.Template != nil {
-			err = c.completeTemplate(ctx, m, current)
-		} else {
-			o.Spec.Mounts[i], err = ResolveRevision(ctx, m, current.Spec.Mounts...)
-		}
-		if err != nil {
-			return nil, err
-		}
+	if err := c.completeMounts(ctx, o, current); err != nil {
+		return nil, err
 	}
 	o.Spec.Policy = o.Spec.PolicyName()
 	if equality.Semantic.DeepEqual(o.Spec, current.Spec) {
@@ -124,6 +113,25 @@ func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) 
 	current.Labels = labels.Merge(current.Labels, o.Labels)
 	current.OwnerReferences = o.OwnerReferences
 	return send[v1alpha1.MountBinding](ctx, withJSON(request), bindingsResource, o.Namespace, current)
+}
+
+// completeMounts cleans and resolves the mounts of o. current is the stored binding.
+func (c *MountBindings) completeMounts(ctx context.Context, o, current *v1alpha1.MountBinding) (err error) {
+	for i, m := range o.Spec.Mounts {
+		cleanAddresses(m)
+		if err := c.checkWorkspaceExists(ctx, m, current); err != nil {
+			return err
+		}
+		if m.Workspace != nil && m.Workspace.Template != nil {
+			err = c.completeTemplate(ctx, m, current)
+		} else {
+			o.Spec.Mounts[i], err = ResolveRevision(ctx, m, current.Spec.Mounts...)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // findOrStart returns the stored binding with the name of o, or else a new one without a spec, and the request that

@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 )
 
 // ErrTemporary means that [Workspaces.DeleteAndRetain] refused a temporary workspace, whose files cannot be retained.
@@ -20,8 +21,8 @@ var ErrTemporary = errors.New("is temporary, so its files cannot be retained")
 // Option changes the deletion of a workspace, or a promotion.
 type Option int
 
-// Force deletes a workspace even if it is mounted. The deletion completes once the Pod has unmounted the workspace; see
-// [Workspaces.EndSandbox]. With [Workspaces.Promote], Force drops the changes of the workspace that is replaced.
+// Force deletes a workspace even if it is mounted. The deletion completes once the Pod has unmounted the workspace, and
+// ends a sandbox whose workdir it is. With [Workspaces.Promote], Force drops the changes of the workspace that is replaced.
 const Force Option = 1
 
 // OverwriteIgnored lets [Workspaces.Promote] drop the replaced workspace's changes to files that Git ignores.
@@ -88,7 +89,7 @@ func (c *Workspaces) checkNotMounted(ctx context.Context, w *v1alpha1.Workspace,
 // mountingPod returns the name of the Pod that mounts w, or "". It asks the MountBindings, because Status.PodName is set
 // late, and stays until the final save is stored.
 func (c *Workspaces) mountingPod(ctx context.Context, w *v1alpha1.Workspace) (string, error) {
-	bindings, err := list[v1alpha1.MountBinding](ctx, c.api.Get(), bindingsResource, w.Namespace)
+	bindings, err := list[v1alpha1.MountBinding](ctx, c.api.Get().Param("labelSelector", v1alpha1.NotAsleep), bindingsResource, w.Namespace)
 	if apierrors.IsForbidden(err) {
 		return w.Status.PodName, nil
 	}
@@ -108,12 +109,12 @@ func (c *Workspaces) mountingPod(ctx context.Context, w *v1alpha1.Workspace) (st
 
 // isEnding reports whether the claim or the Pod of a binding has been deleted, which its status shows only later.
 func (c *Workspaces) isEnding(ctx context.Context, b *v1alpha1.MountBinding, pod string) (bool, error) {
-	request := c.api.Get().AbsPath("/api/v1").Namespace(b.Namespace).Resource("pods").Name(pod).SetHeader("Accept", runtime.ContentTypeJSON)
+	request := c.api.Get().AbsPath("/api/v1").Namespace(b.Namespace).Resource("pods").Name(pod)
 	if claim := b.Spec.Pods.SandboxClaim; claim != "" {
-		request = ofClaims(c.api.Get(), b.Namespace).Name(claim)
+		request = c.api.Get().AbsPath("/apis", agentsandbox.Claims().APIVersion).Namespace(b.Namespace).Resource(agentsandbox.Claims().Plural).Name(claim)
 	}
 	var object metav1.PartialObjectMetadata
-	response, err := request.Do(ctx).Raw()
+	response, err := request.SetHeader("Accept", runtime.ContentTypeJSON).Do(ctx).Raw()
 	if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) {
 		return apierrors.IsNotFound(err), nil
 	}

@@ -180,11 +180,6 @@ func (c *Workspaces) vacate(ctx context.Context, w *v1alpha1.Workspace, force bo
 	if err := c.DeleteAndRetain(ctx, w, options...); err != nil {
 		return err
 	}
-	if force {
-		if err := c.EndSandbox(ctx, w); err != nil {
-			return err
-		}
-	}
 	_, err := c.follow(ctx, w, func(*v1alpha1.Workspace) bool { return false })
 	return ignoreNotFound(err)
 }

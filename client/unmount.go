@@ -91,6 +91,9 @@ func (c *MountBindings) WaitUnmounted(ctx context.Context, o *v1alpha1.MountBind
 
 // unmountOutcome reports whether the removed targets are unmounted, or one is held. Its error says why they remain.
 func unmountOutcome(o *v1alpha1.MountBinding, targets []string) (done bool, _ error) {
+	if o.Labels[v1alpha1.AsleepLabel] != "" { // it has no Pod, and no controller watches it
+		return true, nil
+	}
 	if ready := o.ReadyCondition(); ready.Reason == v1alpha1.ReasonWaitingForController {
 		return false, &MountError{Reason: ready.Reason, Message: ready.Message}
 	}
@@ -140,15 +143,15 @@ func (c *MountBindings) Delete(ctx context.Context, o *v1alpha1.MountBinding) er
 	return remove(ctx, c.api, bindingsResource, o, metav1.NewPreconditionDeleteOptions(string(o.UID)))
 }
 
-// DeleteIfEmpty deletes a binding whose spec lists no mounts or attachments. The check is atomic, so a mount that
-// another client adds concurrently keeps the binding.
+// DeleteIfEmpty deletes a binding whose spec lists no mounts or attachments, unless it is a sandbox. The check is atomic,
+// so a mount that another client adds concurrently keeps the binding.
 func (c *MountBindings) DeleteIfEmpty(ctx context.Context, o *v1alpha1.MountBinding) error {
 	_, err := retryRaces(ctx, func() (*v1alpha1.MountBinding, error) {
 		current, err := c.reread(ctx, o)
 		if err != nil {
 			return nil, err
 		}
-		if len(current.Spec.Mounts) > 0 || len(current.Spec.Attachments) > 0 {
+		if len(current.Spec.Mounts) > 0 || len(current.Spec.Attachments) > 0 || current.Spec.Sandbox != nil {
 			return current, nil
 		}
 		return current, remove(ctx, c.api, bindingsResource, current, metav1.NewRVDeletionPrecondition(current.ResourceVersion))

@@ -85,9 +85,14 @@ func (c *Workspaces) ListOf(ctx context.Context, namespace string, user User) ([
 // listSelected asks the API server for only the objects that match a selector. Kubernetes 1.30 cannot select by the
 // fields of a custom resource. There it returns all objects, so the caller must filter them too.
 func listSelected[T any, P object[T]](ctx context.Context, api rest.Interface, resource, namespace string, selector fields.Selector) ([]T, error) {
-	found, err := list[T, P](ctx, api.Get().Param("fieldSelector", selector.String()), resource, namespace)
+	return listSelectedBy[T, P](ctx, api.Get, resource, namespace, selector)
+}
+
+// listSelectedBy is like listSelected, for a request that has further parameters.
+func listSelectedBy[T any, P object[T]](ctx context.Context, request func() *rest.Request, resource, namespace string, selector fields.Selector) ([]T, error) {
+	found, err := list[T, P](ctx, request().Param("fieldSelector", selector.String()), resource, namespace)
 	if apierrors.IsBadRequest(err) {
-		return list[T, P](ctx, api.Get(), resource, namespace)
+		return list[T, P](ctx, request(), resource, namespace)
 	}
 	return found, err
 }
@@ -103,18 +108,16 @@ func list[T any, P object[T]](ctx context.Context, r *rest.Request, resource, na
 
 // Objects are the custom resources that users own.
 type Objects struct {
-	Sandboxes  []Sandbox
+	// Bindings includes the sandboxes.
 	Bindings   []v1alpha1.MountBinding
 	Workspaces []v1alpha1.Workspace
 	Snapshots  []v1alpha1.MountSnapshot
 	Retained   []v1alpha1.RetainedData
-	// SandboxesErr is the API server's refusal if the caller may not list SandboxClaims.
-	SandboxesErr error
 }
 
 // Len returns the number of objects.
 func (o Objects) Len() int {
-	return len(o.Sandboxes) + len(o.Bindings) + len(o.Workspaces) + len(o.Snapshots) + len(o.Retained)
+	return len(o.Bindings) + len(o.Workspaces) + len(o.Snapshots) + len(o.Retained)
 }
 
 // Of returns the objects that [Users.Delete] deletes for a user. The result omits the retained data of other clusters.
@@ -123,7 +126,6 @@ func (o Objects) Of(user User) Objects {
 	forks := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork != nil })
 	others := filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return w.Spec.Fork == nil })
 	return Objects{
-		Sandboxes:  filter(o.Sandboxes, func(s *Sandbox) bool { return s.BelongsTo(user) }),
 		Bindings:   filter(o.Bindings, func(b *v1alpha1.MountBinding) bool { return user.Owns(b.Spec.Access) }),
 		Workspaces: filter(slices.Concat(forks, others), func(w *v1alpha1.Workspace) bool { return user.Owns(w.Spec.Access) }),
 		Snapshots:  filter(o.Snapshots, func(s *v1alpha1.MountSnapshot) bool { return user.Owns(s.Spec.Access) }),
@@ -155,20 +157,16 @@ func NewUsers(api rest.Interface) *Users { return &Users{api: api} }
 
 // Objects returns the objects of all users in a namespace. The namespace "" means all namespaces.
 func (c *Users) Objects(ctx context.Context, namespace string) (Objects, error) {
-	return c.selectObjects(ctx, namespace, userLabel, fields.Everything(), fields.Everything())
+	return c.selectObjects(ctx, namespace, fields.Everything(), fields.Everything())
 }
 
-// selectObjects returns all MountBindings and MountSnapshots, and at least the selected objects of the other kinds.
-func (c *Users) selectObjects(ctx context.Context, namespace, sandboxes string, workspaces, retained fields.Selector) (all Objects, err error) {
+// selectObjects returns all MountSnapshots, and at least the selected objects of the other kinds.
+func (c *Users) selectObjects(ctx context.Context, namespace string, owner, retained fields.Selector) (all Objects, err error) {
 	// Each kind is read before those that its objects can turn into, so that none slips between two lists.
-	all.Sandboxes, all.SandboxesErr = c.listSandboxes(ctx, namespace, sandboxes)
-	if all.SandboxesErr != nil && !apierrors.IsForbidden(all.SandboxesErr) {
-		return Objects{}, all.SandboxesErr
-	}
-	if all.Bindings, err = list[v1alpha1.MountBinding](ctx, c.api.Get(), bindingsResource, namespace); err != nil {
+	if all.Bindings, err = listSelected[v1alpha1.MountBinding](ctx, c.api, bindingsResource, namespace, owner); err != nil {
 		return Objects{}, err
 	}
-	if all.Workspaces, err = listSelected[v1alpha1.Workspace](ctx, c.api, workspacesResource, namespace, workspaces); err != nil {
+	if all.Workspaces, err = listSelected[v1alpha1.Workspace](ctx, c.api, workspacesResource, namespace, owner); err != nil {
 		return Objects{}, err
 	}
 	if all.Snapshots, err = list[v1alpha1.MountSnapshot](ctx, c.api.Get(), snapshotsResource, namespace); err != nil {
@@ -180,7 +178,7 @@ func (c *Users) selectObjects(ctx context.Context, namespace, sandboxes string, 
 
 // Delete permanently deletes a user's sandboxes, MountBindings, Workspaces and MountSnapshots, and purges their files
 // and the user's retained data. The namespace "" means all namespaces. Delete returns once nothing is left, and can be
-// repeated. It does not delete Secrets or home folders. It skips sandboxes if the caller may not list SandboxClaims.
+// repeated. It does not delete Secrets or home folders.
 //
 // found is false if the user had no objects, as after an earlier deletion, or with a wrong name, policy or namespace.
 func (c *Users) Delete(ctx context.Context, namespace string, user User) (found bool, _ error) {
@@ -215,15 +213,12 @@ func (c *Users) Delete(ctx context.Context, namespace string, user User) (found 
 // and bindings go first: they keep workspaces mounted, and their templates create them. Forks are next, because the purge
 // of their parent, retained or not, waits for theirs.
 func (c *Users) deleteAll(ctx context.Context, namespace string, user User) (Objects, error) {
-	all, err := c.selectObjects(ctx, namespace, user.sandboxSelector(), user.selector(), fields.OneTermEqualSelector("data.owner.user", user.Name))
+	all, err := c.selectObjects(ctx, namespace, user.selector(), fields.OneTermEqualSelector("data.owner.user", user.Name))
 	if err != nil {
 		return Objects{}, err
 	}
 	owned := all.Of(user)
 	var errs []error
-	for i := range owned.Sandboxes {
-		errs = append(errs, c.deleteSandbox(ctx, &owned.Sandboxes[i]))
-	}
 	for i := range owned.Bindings {
 		errs = append(errs, NewMountBindings(c.api).Delete(ctx, &owned.Bindings[i]))
 	}
@@ -250,12 +245,6 @@ func waitsForFinalizers(kind string, o metav1.Object) error {
 func (c *Users) waitDeleted(ctx context.Context, owned Objects) error {
 	ctx, cancel := context.WithTimeout(ctx, relistInterval)
 	defer cancel()
-	for _, s := range owned.Sandboxes {
-		if s.DeletionTimestamp != nil { // it has outlasted an earlier deletion
-			<-ctx.Done()
-			return errors.Join(ctx.Err(), waitsForFinalizers("SandboxClaim", &s))
-		}
-	}
 	for i := range owned.Bindings {
 		_, err := waitFor(ctx, c.api, bindingsResource, &owned.Bindings[i], func(o *v1alpha1.MountBinding) (bool, error) {
 			return false, waitsForFinalizers("MountBinding", o)

@@ -82,7 +82,8 @@ func (c *Workspaces) updateWhen(ctx context.Context, namespace, name string, cal
 
 // TakeOver releases a workspace whose node is lost. The next Pod resumes from the last save, without that node's
 // unsaved changes. writer is the workspace's Status.Writer; see [v1alpha1.WorkspaceSpec.Takeover]. Pass the result of
-// [WhoAmI] as caller, or nil for a service. TakeOver does not wait.
+// [WhoAmI] as caller, or nil for a service. TakeOver does not wait. If the writer is in a sandbox, the controller also
+// takes that sandbox's other workspaces over, and ends its Pod.
 func (c *Workspaces) TakeOver(ctx context.Context, namespace, name, writer string, caller *v1alpha1.Author) error {
 	_, err := c.update(ctx, namespace, name, caller, func(w *v1alpha1.Workspace) { w.Spec.Takeover = writer })
 	return err

@@ -14,11 +14,14 @@ import (
 )
 
 // MountBinding mounts directories into running Pods. Removing a mount, or deleting the object, only unmounts: a
-// writable copy keeps its changes until it is discarded or its Pod ends.
+// writable copy keeps its changes until it is discarded or its Pod ends. With spec.sandbox, the object is a sandbox, and
+// the controller also gets and ends its Pods.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
 // +kubebuilder:resource:shortName=mb
+// +kubebuilder:selectablefield:JSONPath=`.spec.user`
+// +kubebuilder:selectablefield:JSONPath=`.spec.author.name`
 // +kubebuilder:printcolumn:name=Ready,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
 // +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
 // +kubebuilder:printcolumn:name=Pods,type=string,JSONPath=`.status.summary`
@@ -27,6 +30,8 @@ import (
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 // +kubebuilder:validation:XValidation:rule=`size(self.metadata.name) <= 100`,message="metadata.name may have at most 100 characters"
+// +kubebuilder:validation:XValidation:rule=`!has(self.spec.sandbox) || has(self.spec.pods.sandboxClaim) && self.spec.pods.sandboxClaim == self.metadata.name`,message="must be the object's own name, because the controller creates that claim",fieldPath=".spec.pods.sandboxClaim"
+// +kubebuilder:validation:XValidation:rule=`!has(self.spec.sandbox) || has(self.spec.sandbox.awakeUntil) || !oldSelf.spec.?sandbox.?awakeUntil.hasValue() || !self.?status.?sandbox.?cannotSleep.hasValue()`,messageExpression=`"WorkspaceRequired: " + self.status.sandbox.cannotSleep`,fieldPath=".spec.sandbox.awakeUntil"
 type MountBinding struct {
 	metav1.TypeMeta `json:",inline"`
 	// metadata is the standard object metadata.
@@ -99,8 +104,10 @@ func currentReady(conditions []metav1.Condition, generation int64) metav1.Condit
 
 // MountBindingSpec defines what to mount, and into which Pods.
 //
-// +kubebuilder:validation:XValidation:rule=`has(self.mounts) || has(self.attachments) || has(self.discard)`,message="at least one of mounts, attachments and discard is required"
-// +kubebuilder:validation:XValidation:rule=`!has(self.author) || has(self.pods.uid)`,message="an object with an author needs pods.name and pods.uid, which kubectl get pod NAME -o jsonpath={.metadata.uid} prints",fieldPath=".pods.uid"
+// +kubebuilder:validation:XValidation:rule=`has(self.mounts) || has(self.attachments) || has(self.discard) || has(self.sandbox)`,message="at least one of mounts, attachments and discard is required"
+// +kubebuilder:validation:XValidation:rule=`has(self.sandbox) == has(oldSelf.sandbox) && (!has(self.sandbox) || (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)) && self.policy == oldSelf.policy)`,message="cannot be added or removed, and its user and policy cannot change: create another object",fieldPath=".sandbox"
+// +kubebuilder:validation:XValidation:rule=`!self.?sandbox.?idleTimeoutSeconds.hasValue() || !has(self.mounts) || !self.mounts.exists(m, has(m.copyOnWrite) || has(m.empty) || has(m.snapshot))`,message="WorkspaceRequired: the sandbox has an idle timeout, and sleep would lose a plain copy, which is not stored",fieldPath=".mounts"
+// +kubebuilder:validation:XValidation:rule=`!has(self.author) || has(self.pods.uid) || has(self.sandbox)`,message="an object with an author needs pods.name and pods.uid, which kubectl get pod NAME -o jsonpath={.metadata.uid} prints",fieldPath=".pods.uid"
 type MountBindingSpec struct {
 	Access `json:",inline"`
 
@@ -137,6 +144,11 @@ type MountBindingSpec struct {
 	// +listType=set
 	// +optional
 	Discard []string `json:"discard,omitempty"`
+	// sandbox makes the controller claim a Pod for the mounts from a pool of agent-sandbox, and end that Pod.
+	// pods.sandboxClaim must then be the name of this object.
+	//
+	// +optional
+	Sandbox *SandboxSpec `json:"sandbox,omitempty"`
 }
 
 // PodSelector selects Pods by exactly one of name, selector and sandboxClaim.
@@ -180,71 +192,6 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 	}
 	selector, err := metav1.LabelSelectorAsSelector(p.Selector)
 	return err == nil && selector.Matches(labels.Set(pod.GetLabels()))
-}
-
-// AttachmentKind is the type of a source in the Contents service.
-//
-// +kubebuilder:validation:Enum=files;dataset;volume;cloud-storage;datasource;data-server;mcp;environment
-type AttachmentKind string
-
-// AttachmentDelivery is how the Contents service delivers a source.
-//
-// +kubebuilder:validation:Enum=mount;local-bridge;materialize;client;environment
-type AttachmentDelivery string
-
-// AttachmentMode is the access mode of an attachment.
-//
-// +kubebuilder:validation:Enum=ro;rw
-type AttachmentMode string
-
-// Attachment describes a source of the Contents service and how it is delivered to the Pod. With
-// the delivery "mount", a home folder (kind "files"), a bucket ("cloud-storage") or a
-// PersistentVolumeClaim ("volume") is mounted. With "local-bridge", a folder of a user's computer is
-// mounted. Other attachments are only listed in an annotation of the Pod.
-//
-// +kubebuilder:validation:XValidation:rule=`has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage', 'volume'])`,message="an attachment that is mounted needs a target",fieldPath=".target"
-// +kubebuilder:validation:XValidation:rule=`!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage', 'volume']) || self.source.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$") && !self.source.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_. -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')`,message="looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those",fieldPath=".source"
-type Attachment struct {
-	// uid is the attachment's uid in the Contents service.
-	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=253
-	// +required
-	UID string `json:"uid,omitempty"`
-	// kind is the type of the source.
-	//
-	// +required
-	Kind AttachmentKind `json:"kind,omitempty"`
-	// delivery is how the source is delivered to the Pod.
-	//
-	// +required
-	Delivery AttachmentDelivery `json:"delivery,omitempty"`
-	// source is the home folder's path on the shared volume, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
-	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=1024
-	// +optional
-	Source string `json:"source,omitempty"`
-	// target is the path beneath the mount path of the Pod's gateway volume.
-	//
-	// +optional
-	Target Target `json:"target,omitempty"`
-	// mode is "rw" (read-write, the default) or "ro" (read-only).
-	//
-	// +optional
-	Mode AttachmentMode `json:"mode,omitempty"`
-	// bridge is the uid of the bridge to a user's computer. Its token comes from the Secret "bridge-UID".
-	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=246
-	// +optional
-	Bridge string `json:"bridge,omitempty"`
-	// role names a role in the chart's controller.roles, which provides temporary credentials for a bucket.
-	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=63
-	// +optional
-	Role string `json:"role,omitempty"`
 }
 
 // Limits of a status. The API server refuses one that exceeds them.
@@ -316,10 +263,15 @@ type MountBindingStatus struct {
 	// +optional
 	Pods []PodStatus `json:"pods,omitempty"`
 	// claim is the SandboxClaim that the binding belongs to: the claim that owns it, or else the first claim that
-	// spec.pods has selected by its name or by the name of its Pod. A later claim of that name gets no mounts.
+	// spec.pods has selected by its name or by the name of its Pod. A later claim of that name gets no mounts. For a
+	// sandbox, it is the claim that the controller has created last.
 	//
 	// +optional
 	Claim BoundClaim `json:"claim,omitzero"`
+	// sandbox is the state of spec.sandbox.
+	//
+	// +optional
+	Sandbox SandboxStatus `json:"sandbox,omitzero"`
 }
 
 // BoundClaim identifies the only SandboxClaim whose Pods a MountBinding selects.

@@ -58,6 +58,11 @@ const (
 	ReasonBridgeNotPrepared = "BridgeNotPrepared"
 	ReasonUndecodable       = "Undecodable"
 
+	ReasonAsleep              = "Asleep"
+	ReasonPoolNotFound        = "PoolNotFound"
+	ReasonPodFailed           = "PodFailed"
+	ReasonReplacementRequired = "ReplacementRequired"
+
 	ReasonAvailable         = "Available"
 	ReasonWorkspaceNotReady = "WorkspaceNotReady"
 	ReasonWorkspaceInUse    = "WorkspaceInUse"
@@ -106,7 +111,16 @@ type ReasonInfo struct {
 
 // Reasons returns a description of every reason. The caller owns the returned slice.
 func Reasons() []ReasonInfo {
-	return slices.Concat(progressReasons(), failureReasons(), historyReasons())
+	return slices.Concat(progressReasons(), failureReasons(), sandboxReasons(), historyReasons())
+}
+
+func sandboxReasons() []ReasonInfo {
+	return []ReasonInfo{
+		{ReasonAsleep, MountPending, nil, "The sandbox has no Pod, and its workspaces are saved.", "Wake it with `node-mounts sandbox wake`."},
+		{ReasonPoolNotFound, MountFailed, nil, "The namespace has no SandboxWarmPool with this name, or lacks that pool's SandboxTemplate.", "Check the pool's name and the namespace; `kubectl get sandboxwarmpools,sandboxtemplates` lists them."},
+		{ReasonPodFailed, MountFailed, nil, "The sandbox's Pod cannot run, and waiting will not help. The message names the cause.", "Remove that cause, which is usually in the pool's template, and repeat the call."},
+		{ReasonReplacementRequired, MountFailed, nil, "The running sandbox can get the mounts of this call only in a new Pod, which would end the processes of all its callers.", "Pass the mounts that the sandbox has. To end its processes, pass replace=True in Python, or --replace in the CLI."},
+	}
 }
 
 func progressReasons() []ReasonInfo {

@@ -220,7 +220,7 @@ func (s server) refusesPlaceholders(t *testing.T) {
 			t.Errorf("%s is refused", path)
 		}
 	}
-	text, err := os.ReadFile("binding.go")
+	text, err := os.ReadFile("attachment.go")
 	_, rule, _ := strings.Cut(string(text), "|| self.source.matches")
 	rule, _, _ = strings.Cut(rule, "`")
 	text, _ = os.ReadFile("mount.go")

@@ -246,7 +246,8 @@ func (o *operation) clear(ctx context.Context, r *removal) error {
 		r.cleared = cleared
 		return nil
 	}
-	if hasOthers := len(r.mounts) < len(r.binding.Spec.Mounts); hasOthers && !apierrors.IsNotFound(err) {
+	hasOthers := len(r.mounts) < len(r.binding.Spec.Mounts) || r.binding.Spec.Sandbox != nil
+	if hasOthers && !apierrors.IsNotFound(err) {
 		return fmt.Errorf("remove %s from the MountBinding %s: %w", r.mounts[0].Target, r.binding.Name, err)
 	}
 	return o.bindings.Delete(ctx, r.binding)

@@ -149,6 +149,7 @@ func addCommands(root *cobra.Command, openBucket storecmd.BucketOpener) {
 	group("Mount and unmount", newGrant(), newRevoke(), newSecretCommand(), newShare(), newStatus(), newWait())
 	group("Save, rewind and fork workspaces",
 		newCheckpoints(), newFork(), newPin(), newPromote(), newRewind(), newSave(), newSnapshot(), newUnpin(), newWorkspaces())
+	group("Run sandboxes", newSandboxCommand())
 	group("Read saved files", newArchive(), newCat(), newDiff(), newExport(), newLs())
 	group("Delete data", newDelete(), newDeleteUser(), newDiscard(), newDropHistory(), newReset(), newRetainedCommand())
 	group("Troubleshoot", newCanI(), newExplain(), newVerify())

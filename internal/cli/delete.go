@@ -89,9 +89,6 @@ func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name
 	if err != nil {
 		return err
 	}
-	if err := workspaces.EndSandbox(ctx, w); err != nil {
-		return err
-	}
 	if o.wait {
 		if w.Status.PodName != "" {
 			fmt.Fprintf(op.errOut, "waiting for the Pod %s to unmount the workspace\n", cmdline.Sanitize(w.Status.PodName))

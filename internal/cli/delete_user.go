@@ -141,14 +141,6 @@ func (o *deleteUserOptions) checkOnePolicy(owned client.Objects, secrets []metav
 	for _, s := range secrets {
 		policies.Insert(policy.SecretPolicies(&s)...)
 	}
-	// A claim's label contains only a digest of its policy.
-	for i, s := range owned.Sandboxes {
-		isUnder := func(name string) bool { return s.BelongsTo(client.User{Name: o.user.Name, Policy: name}) }
-		isCounted := slices.ContainsFunc(sets.List(policies), isUnder) || slices.ContainsFunc(owned.Sandboxes[:i], s.HasSameOwner)
-		if !isCounted {
-			policies.Insert("that of the SandboxClaim " + s.Name)
-		}
-	}
 	if policies.Len() <= 1 {
 		return nil
 	}
@@ -176,9 +168,6 @@ func listDeleted(owned client.Objects, secrets []metav1.PartialObjectMetadata) [
 	objects := []deletedObject{}
 	add := func(kind string, o metav1.ObjectMeta, detail string) {
 		objects = append(objects, deletedObject{Kind: kind, Namespace: o.Namespace, Name: o.Name, Detail: detail})
-	}
-	for _, s := range owned.Sandboxes {
-		add("SandboxClaim", s.ObjectMeta, "")
 	}
 	for _, b := range owned.Bindings {
 		add("MountBinding", b.ObjectMeta, "policy "+b.Spec.PolicyName())
@@ -232,9 +221,6 @@ func (o *deleteUserOptions) describeRemains(all client.Objects) []string {
 		"their home folder, and their files in shared folders, volumes and buckets",
 		"backups of the store, and what nodes have cached",
 		"the writable copies in Pods that still run, including other users' copies of their snapshots",
-	}
-	if all.SandboxesErr != nil && !o.user.IsAuthor {
-		remains = append(remains, "their sandboxes, which you may not look for: "+all.SandboxesErr.Error())
 	}
 	if !o.allNamespaces {
 		remains = append(remains, "what they have in other namespaces, and in deleted ones: pass -A")

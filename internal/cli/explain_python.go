@@ -20,10 +20,7 @@ type pythonReason struct{ reason, meaning, remedy string }
 
 func sandboxReasons() []pythonReason {
 	return []pythonReason{
-		{"PoolNotFound", "The namespace has no SandboxWarmPool with this name, or lacks that pool's SandboxTemplate.", "Check the pool's name and namespace=; `kubectl get sandboxwarmpools,sandboxtemplates` lists them."},
-		{"PodFailed", "The sandbox's Pod cannot run, and waiting will not help. The message names the cause.", "Remove that cause, which is usually in the pool's template, and repeat the call."},
 		{"NodeNotReady", "The node of the sandbox's Pod does not respond, or reports that it is not ready.", "Repeat the call once the node is back. If the node is lost, call take_over() as the error shows."},
-		{"ReplacementRequired", "The running sandbox can get the mounts of this call only in a new Pod, which would end the processes of all its callers.", "Pass the mounts that the sandbox has, or join it as it is with get_sandbox(). To end its processes, pass replace=True."},
 		{"SecretWithdrawn", "This sandbox object would wake or fork with a Secret that a later call has omitted or unmounted.", "Call create_sandbox() again with the mounts that the sandbox should have, or call this object's unmount() for that Secret."},
 		{"NotPromoted", "The winner has also changed a workspace other than the workdir, and the promotion does not include that one.", "Before you end the winner, call promote() with that workspace as target=. To promote only the workdir, pass its target=."},
 		{"CommandTimeout", "The command has not ended within its timeout, and was killed. The error's stdout and stderr contain its output so far.", "Pass a longer timeout=, or use commands.start() for a long command or a server."},

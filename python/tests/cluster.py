@@ -78,10 +78,10 @@ class Cluster:
         scope = "" if cluster_wide else f"/namespaces/{self.namespace}"
         return self.call("POST", f"{prefix}{scope}/{plural}", o)
 
-    def add_pod(self, prepared: bool = True, **metadata: Any) -> Json:
+    def add_pod(self, prepared: bool = True, spec: Json | None = None, **metadata: Any) -> Json:
         labels = metadata.get("labels", {}) | ({GATEWAY: "true"} if prepared else {})
         metadata |= {"generateName": "pod-", "labels": labels}
-        spec = {"containers": [{"name": "main", "image": "busybox"}]}
+        spec = {"containers": [{"name": "main", "image": "busybox"}]} | (spec or {})
         return self.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
     def add_secret(self, name: str, user: str) -> None:

@@ -31,7 +31,6 @@ from node_mounts.aio import AsyncClient
 CRDS = [
     *REPOSITORY.glob("charts/node-mounts/files/*.yaml"),
     REPOSITORY / "internal/controller/controllercmd/testdata/sandboxes.yaml",
-    REPOSITORY / "python/tests/pools.yaml",
 ]
 # Ephemeral ports begin at 32768 (ip_local_port_range), and Kubernetes' node ports at 30000.
 PORTS = range(20000, 30000)
@@ -121,7 +120,8 @@ def is_serving(directory: Path) -> bool:
     try:
         for file in CRDS:
             for crd in yaml.safe_load_all(file.read_text()):
-                cluster.http("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+                response = cluster.http("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+                assert response.status != 422, response.data
         paths = [
             "/readyz",
             cluster.path("mountbindings"),

@@ -233,14 +233,14 @@ def test_a_call_waits_for_the_nodes_retry(
     if repeated:
         with pytest.raises(MountError):
             mounts.mount(agent.pod, APP, user="ada")
-    watch = Operations._watch
+    watch = Operations.watch
 
     async def recover_in_the_grace_period(self: Operations, binding: Any, done: Any, *seconds: float) -> Any:
         if seconds and not done(binding):
             agent.failures = {}
         return await watch(self, binding, done, *seconds)
 
-    monkeypatch.setattr(Operations, "_watch", recover_in_the_grace_period)
+    monkeypatch.setattr(Operations, "watch", recover_in_the_grace_period)
     monkeypatch.setattr(_operations, "FAILURE_GRACE_PERIOD", 60)
     mounts.mount(agent.pod, APP, user="ada")
 

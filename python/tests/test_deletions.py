@@ -10,7 +10,6 @@ import pytest
 from agent import Agent, commit, read_head, save_files, workspace_directory
 from cluster import NAMESPACE, Cluster, adas, built, until
 from test_client import add_claim
-from test_users import CLAIMS_PATH, add_sandbox, claims
 
 from node_mounts import (
     Claim,
@@ -22,10 +21,11 @@ from node_mounts import (
     Workspace,
     WorkspaceWarning,
 )
-from node_mounts._object_names import Names
+from node_mounts._api import CLAIMS
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
+CLAIMS_PATH = f"/apis/{CLAIMS.api_version}/namespaces/{NAMESPACE}/{CLAIMS.plural}"
 DEVICE = '"dev/null" was omitted because it is a device'
 
 
@@ -84,7 +84,6 @@ def test_a_mounted_workspace_is_deleted_only_by_force(
     served: Cluster, either: Client, pod: str, work: Workspace
 ) -> None:
     either.mount(pod, work, user="ada")
-    claim = add_sandbox(served, "ada", name=Names("assistants", "ada").to_claim(work.name))
     for retain in (False, True):
         with pytest.raises(MountError, match=f"(?s)WorkspaceInUse: .*{pod}.*force=True"):
             either.delete_workspace(work.name, retain=retain, user="ada")
@@ -92,13 +91,11 @@ def test_a_mounted_workspace_is_deleted_only_by_force(
     metadata = served.call("GET", served.path("workspaces", adas(work.name)))["metadata"]
     assert "deletionTimestamp" not in metadata
     assert "mounts.datalayer.io/purge" not in metadata.get("annotations", {})
-    assert claim in claims(served)
 
     until(lambda: served.call("GET", served.path("workspaces", adas(work.name)))["metadata"].get("finalizers"))
     for force in (True, False):  # a retry needs no force
         with pytest.raises(WaitTimeoutError):
             either.delete_workspace(work.name, force=force, user="ada", timeout=0)
-        assert claim not in claims(served)
     assert cli(served, "delete", "workspace", work.name, "--user=ada", "--wait=false").returncode == 0
 
 

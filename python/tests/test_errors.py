@@ -3,6 +3,7 @@
 import copy
 import errno
 import pickle
+import warnings
 from datetime import UTC, datetime, timedelta
 
 import httpx
@@ -14,6 +15,7 @@ from test_client import WORK
 from test_failures import World, w
 
 from node_mounts import CommandTimeoutError, MountError, NodeMountsError, NoSpaceError, WaitTimeoutError
+from node_mounts._errors import mount_error, warn
 from node_mounts._pods import _claim_problem
 from node_mounts.sandboxes._failures import command_timeout_error
 from node_mounts.sandboxes._file_errors import with_file_errors
@@ -98,3 +100,12 @@ def test_a_reason_with_many_causes_refers_to_its_message(w: World, code: str) ->
     w.agent.failures = {"work": code}
     with pytest.raises(MountError, match=r"hint: (Follow|Remove the cause in) the message"):
         w.mount(WORK)
+
+
+def test_each_user_of_a_service_gets_a_warning() -> None:
+    with warnings.catch_warnings(record=True) as shown:
+        warnings.simplefilter("default")
+        for _ in range(3):
+            warn(mount_error("NoSpace", "it was full", "app"))
+            warn("nothing was deleted")
+    assert len(shown) == 6

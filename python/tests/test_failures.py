@@ -69,14 +69,14 @@ class World:
 
     def expire_at(self, reason: str) -> None:
         """Ends the timeout of each call once its status has this reason."""
-        watch = _operations.Operations._watch
+        watch = _operations.Operations.watch
 
         async def expiring(call: Any, binding: Any, done: Any, *seconds: float) -> Any:
             binding = await watch(call, binding, lambda b: b.condition["reason"] == reason)
             call.api.deadline = 0
             return binding
 
-        self.monkeypatch.setattr(_operations.Operations, "_watch", expiring)
+        self.monkeypatch.setattr(_operations.Operations, "watch", expiring)
 
 
 @pytest.fixture

@@ -38,8 +38,8 @@ class FakeSession:
     async def name_takeover(self, error: BaseException) -> None:
         pass
 
-    async def load(self, timeout: float) -> list[Any]:
-        return []
+    async def load(self, timeout: float) -> Any:
+        return SimpleNamespace(object={"metadata": {}, "spec": {}, "status": {}})
 
     async def read_pod(self, timeout: float) -> Json:
         return {"metadata": {"uid": self.pod_uid}}

@@ -10,12 +10,7 @@ from cluster import NAMESPACE, Cluster, Json, built, until
 from kubernetes import config
 
 from node_mounts import Client, InvalidArgumentError, Workspace
-from node_mounts._api import CLAIMS
-from node_mounts._object_names import Names
-from node_mounts._users import USER_LABEL, user_digest
 from node_mounts.sandboxes import SandboxClient
-
-CLAIMS_PATH = f"/apis/{CLAIMS.api_version}/namespaces/{NAMESPACE}/{CLAIMS.plural}"
 
 
 def new_workspace(target: str) -> Workspace:
@@ -62,13 +57,16 @@ def test_deleting_a_user_leaves_only_the_others(either: Client, served: Cluster,
 
 
 def add_sandbox(cluster: Cluster, user: str | None, policy: str = "assistants", **metadata: object) -> str:
-    metadata |= {"generateName": "sandbox-", "labels": {USER_LABEL: user_digest(policy, user)}}
-    claim = cluster.create({"apiVersion": CLAIMS.api_version, "kind": CLAIMS.kind, "metadata": metadata})
-    return str(claim["metadata"]["name"])
+    name = f"sandbox-{secrets.token_hex(4)}"
+    sandbox = {"pool": "empty", "wakeRequest": 1, "awakeUntil": "2100-01-01T00:00:00Z"}
+    spec = {"policy": policy, "user": user, "pods": {"sandboxClaim": name}, "sandbox": sandbox}
+    o = {"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "MountBinding", "spec": spec}
+    cluster.create(o | {"metadata": metadata | {"name": name}})
+    return name
 
 
-def claims(cluster: Cluster) -> dict[str, Json]:
-    return {claim["metadata"]["name"]: claim for claim in cluster.call("GET", CLAIMS_PATH)["items"]}
+def bindings(cluster: Cluster) -> dict[str, Json]:
+    return {o["metadata"]["name"]: o for o in cluster.objects()}
 
 
 def delete_with_cli(cluster: Cluster, *arguments: str, account: str = "admin") -> subprocess.CompletedProcess[str]:
@@ -97,15 +95,13 @@ def test_deleting_a_user_ends_only_their_sandboxes_also_one_that_starts_meanwhil
         others = {add_sandbox(served, user + "2"), add_sandbox(served, user, "rival"), add_sandbox(served, None)}
         slow = add_sandbox(served, user, finalizers=["example.org/slow"])
         deletion = pool.submit(delete, user)
-        until(lambda: "deletionTimestamp" in claims(served)[slow]["metadata"])
+        until(lambda: "deletionTimestamp" in bindings(served)[slow]["metadata"])
         late = add_sandbox(served, user)
-        until(lambda: late not in claims(served))
+        until(lambda: late not in bindings(served))
         assert not deletion.done()
-        claim = claims(served)[slow]
-        claim["metadata"]["finalizers"] = []
-        served.call("PUT", f"{CLAIMS_PATH}/{slow}", claim)
+        served.call("PATCH", served.path("mountbindings", slow), {"metadata": {"finalizers": []}})
         deletion.result()
-        assert others <= claims(served).keys()
+        assert others <= bindings(served).keys()
 
     def cli(user: str) -> None:
         delete_with_cli(served, user, "--policy=assistants").check_returncode()
@@ -118,32 +114,6 @@ def test_the_cli_does_not_choose_between_the_sandboxes_of_two_services(served: C
     names = {add_sandbox(served, user), add_sandbox(served, user, "rival")}
     assert "several MountPolicies" in delete_with_cli(served, user).stderr
     assert "has no objects" in delete_with_cli(served, user, "--author", "--dry-run").stdout
-    assert names <= claims(served).keys()
+    assert names <= bindings(served).keys()
     assert "2 objects" in delete_with_cli(served, user, "--all-policies").stdout
-    assert names.isdisjoint(claims(served))
-
-
-def test_a_deletion_needs_neither_agent_sandbox_nor_a_right_to_its_claims(
-    served: Cluster, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
-) -> None:
-    def delete_as(account: str) -> None:
-        api_client = config.new_client_from_config(served.kubeconfig_of(account))
-        Client(policy="assistants", namespace=NAMESPACE, api_client=api_client).delete_user("absent")
-
-    monkeypatch.setattr("node_mounts._users.SETTLE_TIME", 0)
-    assert "their sandboxes, which you may not" in delete_with_cli(served, "absent", "--dry-run", account="ada").stdout
-    with pytest.warns(UserWarning, match="sandboxes, if any, keep running"):
-        delete_as("ada")
-    monkeypatch.setattr("node_mounts._users.CLAIMS", replace(CLAIMS, group="absent.example.org"))
-    delete_as("ada")
-    delete_as("admin")
-    assert [warning for warning in recwarn if "keep running" in str(warning.message)] == []
-
-
-def test_the_cli_ends_the_sandbox_of_a_workspace_that_it_deletes(served: Cluster, mounts: Client, pod: str) -> None:
-    workspace = new_workspace("work")
-    mounts.mount(pod, workspace, user="è").unmount()
-    name = add_sandbox(served, "è", name=Names("assistants", "è").to_claim(workspace.name))
-    arguments = ["delete", "workspace", workspace.name, "--user=è", "--policy=assistants"]
-    subprocess.run([built("node-mounts"), *arguments, "--kubeconfig", served.kubeconfig], check=True)
-    assert name not in claims(served)
+    assert names.isdisjoint(bindings(served))

@@ -131,7 +131,8 @@ func (o collection) add(t *testing.T, who user, name string, spec fields) {
 func TestWhoMayUseAMountPolicy(t *testing.T) {
 	t.Parallel()
 	j := startServer(t)
-	applyChart(t, j, withWorkspaces, "credentials: true", "admission: {grants: {writers: ['"+operatorUser+"']}}")
+	agentSandbox(t, j)
+	applyChart(t, j, withWorkspaces, "credentials: true", "controller: {labels: {example.org/person: [hub]}}", "admission: {grants: {writers: ['"+operatorUser+"']}}")
 	bindTeam(t, j)
 	for _, resource := range []string{"mountbindings", "mountsnapshots"} {
 		o := collection{j, resource, runtimes}
@@ -147,6 +148,7 @@ func TestWhoMayUseAMountPolicy(t *testing.T) {
 	t.Run("workspaces", func(t *testing.T) { workspaceAuthors(t, collection{j, "workspaces", runtimes}) })
 	t.Run("changing the spec", func(t *testing.T) { specChanges(t, collection{j, "mountbindings", runtimes}) })
 	t.Run("discarding", func(t *testing.T) { discards(t, collection{j, "mountbindings", runtimes}) })
+	t.Run("sandboxes", func(t *testing.T) { sandboxAuthors(t, collection{j, "mountbindings", runtimes}) })
 	t.Run("the Secret of a bridge", func(t *testing.T) { bridgeSecrets(t, j) })
 	t.Run("the controllers' tokens", func(t *testing.T) { stolenTokens(t, j) })
 }

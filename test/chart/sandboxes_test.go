@@ -248,7 +248,6 @@ func TestNoValueWeakensTheGuardOfUserLabels(t *testing.T) {
 	}
 	want := guards(must(t, least, guarded))
 	for _, values := range []string{
-		"controller: {enabled: false}",
 		"admission: {grants: {enabled: false}}", "admission: {grants: {actions: [Audit]}}",
 		"admission: {sandboxes: {enabled: false}}", "admission: {sandboxes: {actions: [Warn]}}",
 		"admission: {pods: {enabled: false}, agents: {enabled: false}}",
@@ -256,5 +255,9 @@ func TestNoValueWeakensTheGuardOfUserLabels(t *testing.T) {
 		if got := guards(must(t, least, guarded, values)); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s changes the guard", values)
 		}
+	}
+	want[2].(*admissionv1.ValidatingAdmissionPolicy).Spec.MatchConditions[0].Expression = "!(false)"
+	if got := guards(must(t, least, guarded, "controller: {enabled: false}")); !reflect.DeepEqual(got, want) {
+		t.Error("without the controller, more changes than the exemption of its account")
 	}
 }

@@ -18,16 +18,16 @@ func TestNoTokenHasARightThatAdmissionDoesNotConfine(t *testing.T) {
 		"roles": write, "rolebindings": write, "clusterroles": write, "clusterrolebindings": write,
 		"validatingadmissionpolicies": write, "validatingadmissionpolicybindings": write, "namespaces": write,
 		"pods/exec": "get create", "pods/attach": "get create", "pods/portforward": "get create", "nodes/proxy": "get create",
-		"pods/ephemeralcontainers": write, "pods/eviction": write, "pods/status": write, "mountbindings": write,
+		"pods/ephemeralcontainers": write, "pods/eviction": write, "pods/status": write,
 		"mountpolicies": "update patch delete deletecollection use delegate",
 		"nodes":         "create update delete deletecollection", "nodes/status": write,
 	}
 	byAccount := map[string]map[string]string{
-		fullname:                 {"pods": "create delete deletecollection", "secrets": write + " list watch", "leases": write, "workspaces": write, "nodes": write},
-		fullname + "-controller": {"workspaces": "update deletecollection", "mountsnapshots": write, "nodes": write},
+		fullname:                 {"pods": "create delete deletecollection", "secrets": write + " list watch", "leases": write, "workspaces": write, "nodes": write, "mountbindings": write, "sandboxclaims": write},
+		fullname + "-controller": {"workspaces": "update deletecollection", "mountsnapshots": write, "nodes": write, "mountbindings": "create update deletecollection", "sandboxclaims": "update patch deletecollection"},
 		fullname + "-workspaces": {
 			"pods": "create delete deletecollection", "secrets": write + " get list watch", "mountpolicies": "create",
-			"workspaces": "create deletecollection", "leases": "patch delete deletecollection",
+			"workspaces": "create deletecollection", "leases": "patch delete deletecollection", "mountbindings": write, "sandboxclaims": write,
 		},
 	}
 	r := must(t, least, everyComponent, withHolders, withWorkspaces)

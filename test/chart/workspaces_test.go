@@ -124,13 +124,12 @@ func templateAuthors(t *testing.T, o collection) {
 
 // controllersWorkspaces checks that the controller may write Workspaces for others, but cannot lose their files.
 func controllersWorkspaces(t *testing.T, o collection) {
-	const confined = "may delete only an abandoned Workspace"
+	const confined = "may delete only an abandoned or a temporary Workspace"
 	controller := serviceAccount(namespace, fullname+"-controller", "")
 	verdict(t, o.tryCreate(t, controller, o.spec("", "ada", nil)), "")
 	verdict(t, o.tryPatch(t, controller, "adas", fields{"spec": fields{"size": "2Gi", "abandon": "uid"}}), "")
-	verdict(t, o.tryCreate(t, controller, o.spec("", "ada", fields{"takeover": "a"})), confined)
+	verdict(t, o.tryCreate(t, controller, o.spec("", "ada", fields{"saveNote": "a"})), confined)
 	for _, change := range []fields{
-		{"spec": fields{"takeover": "a"}},
 		{"spec": fields{"acceptDamage": "damaged-1"}},
 		{"spec": fields{"acceptLoss": []string{"a"}}},
 		{"spec": fields{"discard": []string{"a"}}},

@@ -57,6 +57,10 @@ func isException(file, message string) bool {
 	if file == "convert.go" || file == "reason.go" {
 		return true
 	}
+	// A sandbox's phase is the controller's own state, on which a conditional write decides races. Ready reports it too.
+	if file == "sandbox.go" && strings.Contains(message, `"nophase"`) {
+		return true
+	}
 	// An optional struct is a pointer even if it cannot be empty, as the members of a VolumeSource are: all members of
 	// a union are then tested in the same way.
 	return strings.HasSuffix(message, "does not allow the zero value. It must have the omitzero tag.") ||

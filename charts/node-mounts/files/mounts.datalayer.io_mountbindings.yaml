@@ -45,7 +45,8 @@ spec:
       openAPIV3Schema:
         description: |-
           MountBinding mounts directories into running Pods. Removing a mount, or deleting the object, only unmounts: a
-          writable copy keeps its changes until it is discarded or its Pod ends.
+          writable copy keeps its changes until it is discarded or its Pod ends. With spec.sandbox, the object is a sandbox, and
+          the controller also gets and ends its Pods.
         properties:
           apiVersion:
             description: |-
@@ -1153,6 +1154,121 @@ spec:
                 maxLength: 253
                 minLength: 1
                 type: string
+              sandbox:
+                description: |-
+                  sandbox makes the controller claim a Pod for the mounts from a pool of agent-sandbox, and end that Pod.
+                  pods.sandboxClaim must then be the name of this object.
+                properties:
+                  awakeUntil:
+                    description: |-
+                      awakeUntil is when the sandbox falls asleep or, without idleTimeoutSeconds, ends. A client postpones it while the
+                      sandbox is in use. Remove the field to suspend the sandbox.
+                    format: date-time
+                    type: string
+                  end:
+                    description: |-
+                      end ends the sandbox. The controller waits for the final saves, and then deletes this object. With PurgeTemporary,
+                      it first purges the user's temporary workspaces that no other Pod needs. With PurgeCreated, it purges only those
+                      that the sandbox has created.
+                    enum:
+                    - PurgeTemporary
+                    - PurgeCreated
+                    type: string
+                  env:
+                    description: |-
+                      env sets variables in the Pod, which is then not a warm one. All who may read this object see the values, so mount a
+                      Secret for keys.
+                    items:
+                      description: SandboxVariable is an environment variable of a
+                        sandbox's Pod.
+                      properties:
+                        name:
+                          description: name is the variable's name.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        value:
+                          description: value is the variable's value.
+                          maxLength: 131072
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  idleTimeoutSeconds:
+                    description: idleTimeoutSeconds is for how long each use keeps
+                      the sandbox awake. Such a sandbox may mount no plain copy.
+                    format: int32
+                    maximum: 2147483647
+                    minimum: 1
+                    type: integer
+                  podAnnotations:
+                    additionalProperties:
+                      type: string
+                    description: podAnnotations are added to the Pod.
+                    maxProperties: 64
+                    minProperties: 1
+                    type: object
+                  podLabels:
+                    additionalProperties:
+                      type: string
+                    description: podLabels are added to the Pod.
+                    maxProperties: 64
+                    minProperties: 1
+                    type: object
+                  pool:
+                    description: pool is the name of a SandboxWarmPool in this namespace.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  volumeClaimTemplates:
+                    description: |-
+                      volumeClaimTemplates is that field of a SandboxClaim, as JSON. The Pod is then not a warm one, and the sandbox cannot
+                      sleep, because the volumes are deleted with the claim.
+                    maxLength: 16384
+                    minLength: 1
+                    type: string
+                  wakeRequest:
+                    description: |-
+                      wakeRequest is a counter. Increase it to get a new Pod, which replaces a running one. The same write must remove
+                      the label mounts.datalayer.io/asleep, and awakeUntil must be in the future.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: cannot decrease
+                      rule: self >= oldSelf
+                  workdir:
+                    description: |-
+                      workdir is the target in which commands start. The sandbox can sleep only if that is a workspace, and it ends when
+                      that workspace is deleted.
+                    maxLength: 383
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be one to three names separated by slashes, each
+                        of at most 127 letters, digits, '.', '_' and '-', and not
+                        starting with '.' or '-'
+                      rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+                required:
+                - pool
+                - wakeRequest
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .end
+                  message: cannot be withdrawn
+                  rule: '!has(oldSelf.end) || has(self.end)'
+                - fieldPath: .volumeClaimTemplates
+                  message: 'sleep would delete the claim''s volumes: mount a workspace
+                    or a PersistentVolumeClaim instead'
+                  rule: '!has(self.idleTimeoutSeconds) || !has(self.volumeClaimTemplates)'
               user:
                 description: user is the user that a service acts for, and the value
                   of $(user). Defaults to the author's name.
@@ -1165,10 +1281,22 @@ spec:
             x-kubernetes-validations:
             - message: at least one of mounts, attachments and discard is required
               rule: has(self.mounts) || has(self.attachments) || has(self.discard)
+                || has(self.sandbox)
+            - fieldPath: .sandbox
+              message: 'cannot be added or removed, and its user and policy cannot
+                change: create another object'
+              rule: 'has(self.sandbox) == has(oldSelf.sandbox) && (!has(self.sandbox)
+                || (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
+                : !has(oldSelf.user)) && self.policy == oldSelf.policy)'
+            - fieldPath: .mounts
+              message: 'WorkspaceRequired: the sandbox has an idle timeout, and sleep
+                would lose a plain copy, which is not stored'
+              rule: '!self.?sandbox.?idleTimeoutSeconds.hasValue() || !has(self.mounts)
+                || !self.mounts.exists(m, has(m.copyOnWrite) || has(m.empty) || has(m.snapshot))'
             - fieldPath: .pods.uid
               message: an object with an author needs pods.name and pods.uid, which
                 kubectl get pod NAME -o jsonpath={.metadata.uid} prints
-              rule: '!has(self.author) || has(self.pods.uid)'
+              rule: '!has(self.author) || has(self.pods.uid) || has(self.sandbox)'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
@@ -1192,7 +1320,8 @@ spec:
               claim:
                 description: |-
                   claim is the SandboxClaim that the binding belongs to: the claim that owns it, or else the first claim that
-                  spec.pods has selected by its name or by the name of its Pod. A later claim of that name gets no mounts.
+                  spec.pods has selected by its name or by the name of its Pod. A later claim of that name gets no mounts. For a
+                  sandbox, it is the claim that the controller has created last.
                 properties:
                   name:
                     description: name is the spec.pods.sandboxClaim or spec.pods.name
@@ -1405,6 +1534,121 @@ spec:
                 maximum: 2147483647
                 minimum: 1
                 type: integer
+              sandbox:
+                description: sandbox is the state of spec.sandbox.
+                properties:
+                  avoided:
+                    description: avoided is a node on which a start has failed.
+                    properties:
+                      name:
+                        description: name is the node's name.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                      until:
+                        description: until is when the node is used again.
+                        format: date-time
+                        type: string
+                    required:
+                    - name
+                    - until
+                    type: object
+                  cannotSleep:
+                    description: cannotSleep says which files a running sandbox would
+                      lose by sleeping. While it is set, a suspension is refused.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  failure:
+                    description: |-
+                      failure is why the last start has failed, or why the phase is Failed. While the sandbox is Starting, it is a failure
+                      that may still clear. The next wake clears it.
+                    properties:
+                      message:
+                        description: message is a human-readable explanation.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                      reason:
+                        description: reason is the machine-readable cause, such as
+                          PolicyDenied or PoolNotFound.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                      since:
+                        description: since is when the failure first occurred.
+                        format: date-time
+                        type: string
+                      target:
+                        description: target is the mount that has failed, if any.
+                        maxLength: 1024
+                        minLength: 1
+                        type: string
+                    required:
+                    - reason
+                    - since
+                    type: object
+                  hasRun:
+                    description: hasRun is true once the sandbox has been Running.
+                      Until then, a failed start deletes the object after a minute.
+                    type: boolean
+                  moves:
+                    description: moves is how many Pods the present start has left,
+                      because they were not ready or their node could not mount.
+                    format: int32
+                    maximum: 100
+                    minimum: 1
+                    type: integer
+                  name:
+                    description: name is the name of agent-sandbox's Sandbox object.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  nodeName:
+                    description: nodeName is the node of the Pod in podName.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  phase:
+                    description: |-
+                      phase is Starting until the Pod is ready and has all mounts, and then Running. It is Failed while that Pod has ended
+                      or is suspended. Replacing precedes the next Pod. Stopping waits for the final saves, and is followed by Asleep.
+                      Ending is followed by the deletion of this object.
+                    enum:
+                    - Starting
+                    - Running
+                    - Failed
+                    - Replacing
+                    - Stopping
+                    - Asleep
+                    - Ending
+                    type: string
+                  podName:
+                    description: podName is the name of the sandbox's last Pod.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  podUID:
+                    description: podUID is the UID of the Pod in podName.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                  since:
+                    description: since is when the phase began, or when a starting
+                      sandbox got its claim.
+                    format: date-time
+                    type: string
+                  wakeRequest:
+                    description: wakeRequest is the spec.sandbox.wakeRequest that
+                      the phase refers to.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                required:
+                - phase
+                - since
+                type: object
               summary:
                 description: summary is readyPods and totalPods for kubectl get, such
                   as "2/3".
@@ -1528,6 +1772,18 @@ spec:
         x-kubernetes-validations:
         - message: metadata.name may have at most 100 characters
           rule: size(self.metadata.name) <= 100
+        - fieldPath: .spec.pods.sandboxClaim
+          message: must be the object's own name, because the controller creates that
+            claim
+          rule: '!has(self.spec.sandbox) || has(self.spec.pods.sandboxClaim) && self.spec.pods.sandboxClaim
+            == self.metadata.name'
+        - fieldPath: .spec.sandbox.awakeUntil
+          messageExpression: '"WorkspaceRequired: " + self.status.sandbox.cannotSleep'
+          rule: '!has(self.spec.sandbox) || has(self.spec.sandbox.awakeUntil) || !oldSelf.spec.?sandbox.?awakeUntil.hasValue()
+            || !self.?status.?sandbox.?cannotSleep.hasValue()'
+    selectableFields:
+    - jsonPath: .spec.user
+    - jsonPath: .spec.author.name
     served: true
     storage: true
     subresources:

@@ -28,11 +28,13 @@ spec:
         operations: [CREATE, UPDATE, DELETE]
         resources: [mountbindings, mountsnapshots, workspaces, mountexports]
   matchConditions:
-    # The controller writes Workspaces for the templates in MountBindings, which this policy has checked. Like delegate,
-    # its verb counts only from a ClusterRoleBinding.
-    - name: is-not-from-a-template
+    # The controller writes Workspaces for the templates in MountBindings, and labels and deletes sandboxes. This policy has
+    # checked those MountBindings. Like delegate, its verb counts only from a ClusterRoleBinding.
+    - name: is-not-from-the-controller
       expression: >-
-        request.resource.resource != "workspaces" || !request.userInfo.username.startsWith("system:serviceaccount:") ||
+        (request.resource.resource != "workspaces" && !(oldObject != null && has(dyn(oldObject).spec.sandbox) &&
+        (object == null || dyn(object).spec == dyn(oldObject).spec))) ||
+        !request.userInfo.username.startsWith("system:serviceaccount:") ||
         !authorizer.group("mounts.datalayer.io").resource("mountpolicies").check("provision").allowed()
     # With this dry run, which stores nothing, a client asks whether the policy "no-store" applies. The API server reports
     # only one policy's refusal.
@@ -126,6 +128,17 @@ spec:
       expression: >-
         authorizer.group("mounts.datalayer.io").resource("workspaces").namespace(request.namespace).check("{{ $verb }}").allowed()
     {{- end }}
+    - name: isSandbox
+      expression: has(variables.spec.sandbox)
+    - name: writesSandbox
+      expression: variables.writesSpec && variables.isSandbox && (variables.creates || variables.spec.sandbox != variables.oldSpec.sandbox)
+    - name: mayClaim
+      expression: >-
+        authorizer.group("extensions.agents.x-k8s.io").resource("sandboxclaims").namespace(request.namespace).check("create").allowed()
+    - name: isAsleep
+      expression: request.resource.resource == "mountbindings" && object.metadata.?labels[?"mounts.datalayer.io/asleep"].hasValue()
+    - name: wasAsleep
+      expression: oldObject.metadata.?labels[?"mounts.datalayer.io/asleep"].hasValue()
     # The garbage collector and the namespace controller, with or without --use-service-account-credentials.
     - name: isKubernetes
       expression: >-
@@ -175,10 +188,35 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
-    - expression: "!variables.writesSpec || !variables.namesPods || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
+    - expression: "!variables.writesSpec || !variables.namesPods || variables.mayDelegate || ((variables.pod != '' || variables.isSandbox) && variables.mayExec)"
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+    # A sandbox must allow nothing that the requester could not do with a claim and a Workspace.
+    - expression: "!variables.writesSandbox || variables.mayClaim"
+      reason: Forbidden
+      message: "a sandbox needs the verb create on sandboxclaims in this namespace: ask an administrator for it"
+    - expression: >-
+        !variables.writesSandbox || !has(variables.spec.sandbox.end) ||
+        !variables.spec.?mounts.orValue([]).exists(m, has(m.workspace)) || variables.mayDeleteWorkspaces
+      reason: Forbidden
+      message: "spec.sandbox.end purges temporary workspaces, and so needs the verb delete on workspaces: ask an administrator for it"
+    - expression: >-
+        !variables.creates || request.resource.resource != "mountbindings" || variables.isSandbox ||
+        !object.metadata.name.matches("^workspace-[0-9a-f]{32}$")
+      reason: Forbidden
+      message: "this name is reserved for the sandbox of a workspace: choose another name"
+    # No controller watches an object with this label, so it would escape all limits. A backup tool restores it.
+    - expression: >-
+        request.operation == "DELETE" || !variables.isAsleep ||
+        (variables.isSandbox && (variables.creates ? variables.mayDelegate : variables.wasAsleep))
+      reason: Forbidden
+      message: "only the controller sets the label mounts.datalayer.io/asleep: to suspend a sandbox, remove spec.sandbox.awakeUntil"
+    - expression: >-
+        request.operation != "UPDATE" || !variables.isAsleep ||
+        ["wakeRequest", "end"].all(f, variables.spec.sandbox[?f] == variables.oldSpec.sandbox[?f])
+      reason: Forbidden
+      message: "the controller does not see a sleeping sandbox: remove the label mounts.datalayer.io/asleep in the same write, or use `node-mounts sandbox`"
     - expression: >-
         !variables.writesSpec || variables.writtenNames.all(name, !name.startsWith("u--") ||
         (has(variables.spec.user) && !has(variables.spec.author) && name.startsWith(variables.policyPrefix) &&

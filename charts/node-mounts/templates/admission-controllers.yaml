@@ -2,7 +2,7 @@
 {{- /* What RBAC cannot limit. admission-grants.yaml and admission-holders.yaml do the same for Pods. */ -}}
 {{- if and .Values.controller.enabled .Values.admission.agents.enabled }}
 {{- $actions := .Values.admission.agents.actions }}
-# Confines the controller's rights to write Secrets and Workspaces, and to create MountPolicies.
+# Confines the controller's rights to write Secrets, Workspaces, sandboxes and claims, and to create MountPolicies.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -18,6 +18,14 @@ spec:
         apiVersions: ["*"]
         operations: [CREATE]
         resources: [mountpolicies]
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [UPDATE, DELETE]
+        resources: [mountbindings]
+      - apiGroups: [extensions.agents.x-k8s.io]
+        apiVersions: ["*"]
+        operations: [CREATE, DELETE]
+        resources: [sandboxclaims]
       {{- if include "node-mounts.hasWorkspaces" . }}
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
@@ -43,15 +51,28 @@ spec:
     - expression: request.kind.kind != "MountPolicy" || request.name == "default"
       reason: Forbidden
       message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
-    {{- if include "node-mounts.hasWorkspaces" . }}
-    # None of its writes can lose a file. With an owner reference, the garbage collector would delete the Workspace.
     - expression: >-
-        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
+        request.kind.kind != "MountBinding" || (has(dyn(oldObject).spec.sandbox) &&
+        (request.operation == "DELETE" || (dyn(object).spec == dyn(oldObject).spec && variables.new.?finalizers == variables.old.?finalizers)))
+      reason: Forbidden
+      message: "the controller of node-mounts may only label or delete a MountBinding that is a sandbox: this request needs another account"
+    - expression: >-
+        request.kind.kind != "SandboxClaim" ||
+        (request.operation == "CREATE" ? variables.new : variables.old).?ownerReferences.orValue([]).exists(o, o.kind == "MountBinding")
+      reason: Forbidden
+      message: "the controller of node-mounts may create and delete only the SandboxClaims that a MountBinding owns: this request needs another account"
+    {{- if include "node-mounts.hasWorkspaces" . }}
+    # Its writes can lose only the files of a temporary workspace. A takeover keeps the changes of a node that returns.
+    # With an owner reference, the garbage collector would delete the Workspace.
+    - expression: >-
+        request.kind.kind != "Workspace" || (request.operation == "DELETE" ?
+        dyn(oldObject).?status.?abandoned.orValue(false) || dyn(oldObject).spec.?temporary.orValue(false) ||
+        (has(dyn(oldObject).spec.fork) && !dyn(oldObject).spec.fork.?persistent.orValue(false)) :
         ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
         variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+        ["acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
       reason: Forbidden
-      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
+      message: "the controller of node-mounts may delete only an abandoned or a temporary Workspace, and may change neither the owners, finalizers, purge annotation, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
     {{- end }}
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.

@@ -69,20 +69,26 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
-    {{- include "node-mounts.sandboxConstraints" $ | nindent 4 }}
+    {{- $constraints := include "node-mounts.sandboxConstraints" $ | fromYaml }}
+    {{- $bindings := dict "apiGroups" (list "mounts.datalayer.io") "apiVersions" (list "*") "operations" (list "CREATE" "UPDATE") "resources" (list "mountbindings") }}
+    {{- toYaml (set $constraints "resourceRules" (append $constraints.resourceRules $bindings)) | nindent 4 }}
+  matchConditions:
+    # It copies the labels of a MountBinding, which this policy has checked.
+    - name: is-not-from-the-controller
+      expression: {{ printf "!(%s)" (include "node-mounts.isController" $) | quote }}
   # No variables: a variable that holds an optional makes every validation pass.
   validations:
     {{- range $key, $accounts := $labels }}
-    {{- range $field := list "spec.additionalPodMetadata.labels" "spec.podTemplate.metadata.labels" }}
+    {{- range $field := list "spec.additionalPodMetadata.labels" "spec.podTemplate.metadata.labels" "spec.sandbox.podLabels" }}
     {{- $value := printf "%s[?%s]" (replace "." ".?" $field) (toJson $key) }}
     - expression: >-
         !dyn(object).?{{ $value }}.hasValue() || request.userInfo.username in {{ toJson $accounts }} ||
         (request.operation == "UPDATE" && dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }})
       reason: Forbidden
       message: {{ printf "%s of %s would be copied onto a Pod, and selects whose folders it gets: add the account to the chart's controller.labels, or omit the label" $key $field | toJson }}
-    # A template only affects Pods that are created later.
+    # A template or a MountBinding only affects Pods that are created later.
     - expression: >-
-        request.operation == "CREATE" || request.resource.resource == "sandboxtemplates" ||
+        request.operation == "CREATE" || request.resource.resource in ["sandboxtemplates", "mountbindings"] ||
         !dyn(oldObject).?{{ $value }}.hasValue() || dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }}
       reason: Forbidden
       message: {{ printf "%s of %s can be neither changed nor removed: the sandbox would have access to the folders of two users. Create another sandbox" $key $field | toJson }}

@@ -117,9 +117,10 @@ automountServiceAccountToken: false
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, update]
+# Admission confines patch and delete to sandboxes.
 - apiGroups: [mounts.datalayer.io]
   resources: [mountbindings]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, patch, delete]
 - apiGroups: [mounts.datalayer.io]
   resources: [mountbindings/status]
   verbs: [update]
@@ -129,7 +130,11 @@ automountServiceAccountToken: false
   verbs: [get, list, watch]
 - apiGroups: [extensions.agents.x-k8s.io]
   resources: [sandboxclaims]
-  verbs: [get, list, watch]
+  verbs: [get, list, watch, create, delete]
+# To find the warm Pods that are current.
+- apiGroups: [extensions.agents.x-k8s.io]
+  resources: [sandboxwarmpools, sandboxtemplates]
+  verbs: [list, watch]
 `) }}
 ---
 # Leases are used for leader election and by the freeze policy below.

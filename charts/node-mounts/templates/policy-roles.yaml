@@ -103,12 +103,10 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get, list, watch{{ if .Values.controller.defaultPolicy }}, create{{ end }}]
-  {{- if include "node-mounts.hasWorkspaces" . }}
-  # Admission requires this to write a Workspace in the name of a MountBinding's author or service.
+  # Admission requires this to write a Workspace or a sandbox in the name of a MountBinding's author or service.
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [provision]
-  {{- end }}
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies/status]
     verbs: [update, patch]
@@ -118,6 +116,10 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get, list, watch]
+  # To start no sandbox on a node that is being drained.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list, watch]
   # To recheck the rights of authors.
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]

@@ -15,9 +15,8 @@ metadata:
   {{- end }}
 {{- $rules := `
 - {apiGroups: [extensions.agents.x-k8s.io], resources: [sandboxclaims], verbs: [create, get, list, watch, patch, delete]}
-# To find a warm Pod on the node that has a workspace's files.
-- {apiGroups: [agents.x-k8s.io], resources: [sandboxes], verbs: [get, list]}
-- {apiGroups: [extensions.agents.x-k8s.io], resources: [sandboxwarmpools, sandboxtemplates], verbs: [get]}
+# To find a claim's Pod.
+- {apiGroups: [agents.x-k8s.io], resources: [sandboxes], verbs: [get]}
 ` }}
 {{- include "node-mounts.servedRole" (dict "root" $ "name" .name "namespace" .sandboxNamespace "subjects" $subjects "rules" $rules) }}
 ---
@@ -30,7 +29,5 @@ subjects: {{ toJson $subjects }}
 {{- include "node-mounts.servedRole" (dict "root" $ "name" (print "delegate-" .name) "clusterWide" true "subjects" $subjects "rules" (printf `
 # With get, the client checks where a user's Git token may go.
 - {apiGroups: [mounts.datalayer.io], resources: [mountpolicies], resourceNames: [%q], verbs: [delegate, get]}
-# To avoid a node that is being drained.
-- {apiGroups: [""], resources: [nodes], verbs: [get]}
 ` .name)) }}
 {{- end }}

@@ -77,7 +77,7 @@ func (r *authorReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	}
 	// A binding may outlive its Pods by far, and then causes no more requests.
 	hasLivePod := slices.ContainsFunc(pods, func(pod corev1.Pod) bool { return !podinfo.IsFinished(&pod) })
-	if !hasLivePod {
+	if !hasLivePod && !o.IsAwake() {
 		r.authors.delete(req.NamespacedName)
 		return ctrl.Result{}, nil
 	}
@@ -97,6 +97,7 @@ func (r *authorReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	r.authors.set(&o, authorReview{o.Generation, denial, recheckAt})
 	if !known || !reflect.DeepEqual(denial, previous.denial) {
 		r.notifyAll(ctx, pods)
+		r.notifySandbox(ctx, &o)
 	}
 	return r.requeueAtFirst([]time.Time{recheckAt}), nil
 }

@@ -28,8 +28,11 @@ func reusableName(o *v1alpha1.MountBinding) string {
 }
 
 // boundClaim returns the only SandboxClaim whose Pods an object may select, or the zero value if that is not decided.
-// It is the claim that owns the object, or else the first claim that the object's name has selected.
+// It is the claim that was created for a sandbox, or that owns the object, or else the first that its name has selected.
 func boundClaim(o *v1alpha1.MountBinding) v1alpha1.BoundClaim {
+	if o.Spec.Sandbox != nil {
+		return o.Status.Claim
+	}
 	if i := slices.IndexFunc(o.OwnerReferences, isClaim); i >= 0 && o.Spec.Pods.SandboxClaim != "" {
 		return v1alpha1.BoundClaim{Name: o.Spec.Pods.SandboxClaim, UID: o.OwnerReferences[i].UID}
 	}
@@ -41,13 +44,15 @@ func boundClaim(o *v1alpha1.MountBinding) v1alpha1.BoundClaim {
 
 // admitsClaim reports whether an object may apply to a Pod of the claim with this UID, which is "" for no claim.
 func admitsClaim(o *v1alpha1.MountBinding, uid types.UID) bool {
-	bound := boundClaim(o).UID
-	return bound == "" || bound == uid
+	if bound := boundClaim(o).UID; bound != "" {
+		return bound == uid
+	}
+	return o.Spec.Sandbox == nil
 }
 
 // isUnbound reports whether an object would apply to whichever claim takes a name.
 func isUnbound(o *v1alpha1.MountBinding) bool {
-	return reusableName(o) != "" && boundClaim(o).UID == ""
+	return o.Spec.Sandbox == nil && reusableName(o) != "" && boundClaim(o).UID == ""
 }
 
 func claimLabelOf(pod metav1.Object) types.UID {

@@ -2,7 +2,8 @@
 //
 //   - grantReconciler writes the mounts of all objects that select a Pod into the Pod's grant
 //     annotation, and revokes the ones that are no longer desired.
-//   - statusReconciler writes an object's status from the ready annotations of its Pods.
+//   - statusReconciler writes an object's status from the ready annotations of its Pods. For a sandbox, it also runs
+//     package sandboxes, which gets and ends that Pod.
 //   - policyStatusReconciler writes the status of MountPolicies.
 //   - bridgeSecretReconciler deletes the unused Secrets of bridges.
 //   - restrictionReconciler writes MountRestrictions, by which admission limits the number of objects.
@@ -136,8 +137,8 @@ type shared struct {
 
 	// A change of the in-memory state causes no watch event, so its writer sends the affected Pods to these triggers.
 	grantTrigger, statusTrigger, credentialTrigger, secretCopyTrigger, templateTrigger trigger
-	// objectStatusTrigger takes MountBindings, for a change that concerns even one without Pods.
-	objectStatusTrigger trigger
+	// These take MountBindings, for a change that concerns even one without Pods.
+	objectStatusTrigger, objectTemplateTrigger trigger
 }
 
 // SetupWithManager registers the reconcilers and their indexes.

@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/controller/sandboxes"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
@@ -61,6 +62,9 @@ func (s *shared) permissionFor(o *v1alpha1.MountBinding, pod *corev1.Pod) permis
 	claimOwnsPod := known && !claim.released
 	if o.Spec.Pods.SandboxClaim != "" && !claimOwnsPod {
 		p.pending = "proof that the SandboxClaim " + o.Spec.Pods.SandboxClaim + " owns the Pod"
+	}
+	if o.Spec.Sandbox != nil && !sandboxes.KeepsPod(o) { // its mounts may be meant only for the next one
+		p.pending = "the sandbox's next Pod"
 	}
 	return p
 }

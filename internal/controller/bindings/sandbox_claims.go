@@ -17,6 +17,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/handler"
 
 	"github.com/datalayer/node-mounts/internal/controller/informers"
+	"github.com/datalayer/node-mounts/internal/controller/sandboxes"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 )
 
@@ -37,6 +38,7 @@ func (s *shared) addClaimInformers() (err error) {
 	strip := func(o any) (any, error) { return agentsandbox.Strip(o.(metav1.Object)), nil }
 	s.sandboxes, err = s.Cache.Add(informers.Resource{
 		Name: agentsandbox.Sandboxes().GroupVersionResource(), Example: &metav1.PartialObjectMetadata{}, Optional: true, Transform: strip,
+		Index: sandboxes.PoolOf,
 	})
 	if err != nil {
 		return fmt.Errorf("watching Sandboxes: %w", err)

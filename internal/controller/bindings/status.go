@@ -24,13 +24,14 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/controller/sandboxes"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 const (
-	// statusWorkers is more than one, so that an object with thousands of Pods does not delay the others.
-	statusWorkers = 4
+	// statusWorkers is more than one, so that neither an object with thousands of Pods nor a slow claim delays the others.
+	statusWorkers = 16
 	// statusDelayPerPod is how long events are batched for each Pod of an object after the first, because
 	// computing the status takes time for each. An object with 50 Pods waits for 25 ms.
 	statusDelayPerPod = 500 * time.Microsecond
@@ -48,6 +49,7 @@ type statusReconciler struct {
 	tracked      map[types.NamespacedName]trackedTargets
 
 	resumedAt objectMap[time.Time] // see holdBackResumes
+	lifecycle sandboxes.Controller
 }
 
 // SetupWithManager registers the reconciler.
@@ -65,6 +67,9 @@ func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	r.Pods.Watch(b, onPodEvent)
 	r.watchPolicies(b, mapToSelf)
 	r.watchSnapshots(b, mapToSelf)
+	if err := r.setUpSandboxes(b); err != nil {
+		return err
+	}
 	return b.Complete(r.onceSynced(r))
 }
 
@@ -80,6 +85,7 @@ func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	if err := r.client.Get(ctx, req.NamespacedName, &o); err != nil {
 		r.untrack(req.NamespacedName)
 		r.resumedAt.delete(req.NamespacedName)
+		r.lifecycle.Forget(req.NamespacedName)
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
 	if decode.Problem(&o) != "" {
@@ -92,24 +98,40 @@ func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	r.track(&o, targets, len(results))
 	recheckAfter := r.holdBackResumes(&o, results)
 	status := r.computeStatus(ctx, &o, results)
-	if equality.Semantic.DeepEqual(status, o.Status) {
-		r.endWait(req.NamespacedName)
-		return ctrl.Result{RequeueAfter: recheckAfter}, nil
+	if o.Spec.Sandbox != nil {
+		return r.reconcileSandbox(ctx, &o, status, recheckAfter)
 	}
-	wasWaiting := isWaiting(&o)
+	withheldFor, err := r.writeStatus(ctx, &o, status)
+	return ctrl.Result{RequeueAfter: cmp.Or(withheldFor, recheckAfter)}, ignoreOutdated(err)
+}
+
+// writeStatus gives o a status. If that only replaces one wait with another, it returns for how long it is withheld.
+func (r *statusReconciler) writeStatus(ctx context.Context, o *v1alpha1.MountBinding, status v1alpha1.MountBindingStatus) (withheldFor time.Duration, _ error) {
+	key := client.ObjectKeyFromObject(o)
+	if equality.Semantic.DeepEqual(status, o.Status) {
+		r.endWait(key)
+		return 0, nil
+	}
+	mayBeWithheld := isWaiting(o) && !sandboxes.Advances(o, status)
 	o.Status = status
-	if wasWaiting && isWaiting(&o) {
-		if delay := r.remainingWait(req.NamespacedName); delay > 0 {
-			return ctrl.Result{RequeueAfter: delay}, nil
+	if mayBeWithheld && isWaiting(o) {
+		if delay := r.remainingWait(key); delay > 0 {
+			return delay, nil
 		}
 	}
-	r.endWait(req.NamespacedName)
-	err = r.client.Status().Update(ctx, &o)
-	isOutdated := apierrors.IsConflict(err) || apierrors.IsNotFound(err) // an event follows
-	if err != nil && !isOutdated {
-		return ctrl.Result{}, fmt.Errorf("writing the status: %w", err)
+	r.endWait(key)
+	if err := r.client.Status().Update(ctx, o); err != nil {
+		return 0, fmt.Errorf("writing the status: %w", err)
 	}
-	return ctrl.Result{RequeueAfter: recheckAfter}, nil
+	return 0, nil
+}
+
+// ignoreOutdated returns nil for the error of a write that was based on an outdated object, because an event follows.
+func ignoreOutdated(err error) error {
+	if apierrors.IsConflict(err) || apierrors.IsNotFound(err) {
+		return nil
+	}
+	return err
 }
 
 // isWaiting reports whether an object's status has no result for its generation: neither success nor a failure.
@@ -153,6 +175,9 @@ func (r *statusReconciler) evaluatePods(ctx context.Context, o *v1alpha1.MountBi
 	tracked = map[string][]string{}
 	for i := range pods {
 		pod := &pods[i]
+		if o.Spec.Sandbox != nil && !admitsClaim(o, claimLabelOf(pod)) { // an earlier Pod, which a lost node keeps for ever
+			continue
+		}
 		desired, err := r.desiredState(ctx, pod)
 		if err != nil {
 			return nil, nil, err
@@ -190,6 +215,7 @@ func (r *statusReconciler) resultOf(o *v1alpha1.MountBinding, pod *corev1.Pod, d
 // computeStatus returns an object's new status.
 func (r *statusReconciler) computeStatus(ctx context.Context, o *v1alpha1.MountBinding, results []podResult) v1alpha1.MountBindingStatus {
 	status := v1alpha1.MountBindingStatus{Conditions: slices.Clone(o.Status.Conditions), TotalPods: int32(len(results)), Mounts: worstMounts(results)}
+	status.Sandbox = o.Status.Sandbox
 	status.Claim = boundClaim(o) // also that of an owner reference, which a deletion with --cascade=orphan removes
 	for i, result := range results {
 		if result.Ready {

@@ -38,6 +38,8 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepNone, err
 	}
 	switch {
+	case t.object.Spec.Sandbox != nil && !t.object.IsAwake(): // the cleanup of a failed start would miss a new workspace
+		return stepNone, waitingProblem("waiting for the sandbox to wake")
 	case w == nil:
 		return stepCreate, s.checkCreation(t)
 	case decode.Problem(w) != "":

@@ -78,7 +78,8 @@ func (r *templateReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	}
 	b := ctrl.NewControllerManagedBy(mgr).Named("templates").
 		WithOptions(access.TakeTurns(controllerOptions(statusWorkers), r.client, &v1alpha1.MountBinding{})).
-		WatchesRawSource(r.templateTrigger.source(enqueue(r.mapPodToObjects)))
+		WatchesRawSource(r.templateTrigger.source(enqueue(r.mapPodToObjects))).
+		WatchesRawSource(r.objectTemplateTrigger.source(&handler.EnqueueRequestForObject{}))
 	r.Bindings.Watch(b, &handler.EnqueueRequestForObject{}, ignoreStatusUpdates())
 	r.watchPolicies(b, mapToSelf)
 	r.watchSnapshots(b, mapToSelf)

@@ -303,7 +303,7 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	if err != nil {
 		return err
 	}
-	mountBindings, err := objects.Add(informers.Custom("mountbindings", &v1alpha1.MountBinding{}))
+	mountBindings, err := objects.Add(informers.Bindings())
 	if err != nil {
 		return err
 	}

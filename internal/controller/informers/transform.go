@@ -16,6 +16,13 @@ func Custom(resource string, example client.Object) Resource {
 	return Resource{Name: v1alpha1.GroupVersion.WithResource(resource), Example: example, Transform: StripMetadata}
 }
 
+// Bindings describes the MountBindings, except for those of sleeping sandboxes.
+func Bindings() Resource {
+	resource := Custom("mountbindings", &v1alpha1.MountBinding{})
+	resource.LabelSelector = v1alpha1.NotAsleep
+	return resource
+}
+
 // Metadata describes the objects that match a label selector, as *metav1.PartialObjectMetadata. Only their names,
 // resource versions, creation times and the given annotations are stored.
 func Metadata(resource schema.GroupVersionResource, selector string, annotations ...string) Resource {
@@ -45,6 +52,11 @@ func StripMetadata(o any) (any, error) {
 		return o, nil
 	}
 	problem := decode.Problem(object)
+	binding, isBinding := o.(*v1alpha1.MountBinding)
+	if isBinding && binding.Spec.Sandbox != nil { // its claim gets its labels, and only awake sandboxes are cached
+		binding.ManagedFields = nil
+		return o, nil
+	}
 	object.SetAnnotations(nil)
 	if problem != "" {
 		object.SetAnnotations(map[string]string{decode.Annotation: problem})
@@ -53,7 +65,6 @@ func StripMetadata(o any) (any, error) {
 	object.SetManagedFields(nil)
 	object.SetFinalizers(nil)
 	// Owners matter only for a binding that selects a SandboxClaim, which may be one of them.
-	binding, isBinding := o.(*v1alpha1.MountBinding)
 	selectsClaim := isBinding && binding.Spec.Pods.SandboxClaim != ""
 	if !selectsClaim {
 		object.SetOwnerReferences(nil)

@@ -20,7 +20,8 @@ import (
 )
 
 // A dependent is an object that keeps an idle workspace from being deleted: a MountBinding that names it, whether or
-// not that selects a Pod; a MountSnapshot of it that is not stored yet; or a Pod that is granted it.
+// not that selects a Pod, unless it is a sleeping sandbox; a MountSnapshot of it that is not stored yet; or a Pod that is
+// granted it.
 
 // workspacesOf returns the names of the workspaces that a MountBinding or an unfinished MountSnapshot needs.
 func workspacesOf(o client.Object) (names []string) {
@@ -46,7 +47,7 @@ func joinWorkspacesOf(o client.Object) string { return strings.Join(workspacesOf
 // bindingResource caches of each MountBinding only the names of its workspaces and their failures, and indexes it by
 // those names.
 func bindingResource() informers.Resource {
-	resource := informers.Custom("mountbindings", &v1alpha1.MountBinding{})
+	resource := informers.Bindings()
 	resource.Transform = func(o any) (any, error) {
 		binding, isBinding := o.(*v1alpha1.MountBinding)
 		if !isBinding {
@@ -83,15 +84,15 @@ func (r *reconciler) expiredWorkspacesOf(o client.Object) (requests []ctrl.Reque
 
 // findDependent describes a dependent of a workspace, or returns "" if the API server shows none.
 func (r *reconciler) findDependent(ctx context.Context, w *v1alpha1.Workspace) (string, error) {
-	// Suspended sandboxes keep their bindings, so this is the common case.
+	// A claim that agent-sandbox has suspended keeps its binding, so this is the common case.
 	if name := r.findCachedBinding(w); name != "" {
 		return "the MountBinding " + name, nil
 	}
 	for _, kind := range []struct {
-		name    string
-		example client.Object
-	}{{"MountBinding", &v1alpha1.MountBinding{}}, {"MountSnapshot", &v1alpha1.MountSnapshot{}}} {
-		name, err := r.findInKind(ctx, w, kind.name, kind.example)
+		name, selector string
+		example        client.Object
+	}{{"MountBinding", v1alpha1.NotAsleep, &v1alpha1.MountBinding{}}, {"MountSnapshot", "", &v1alpha1.MountSnapshot{}}} {
+		name, err := r.findInKind(ctx, w, kind.name, kind.selector, kind.example)
 		if err != nil {
 			return "", err
 		}
@@ -116,11 +117,12 @@ func (r *reconciler) findCachedBinding(w *v1alpha1.Workspace) string {
 
 // findInKind returns the name of an object of one of our kinds that needs a workspace, or "". It decodes each on its
 // own into o, so that a malformed one does not hide the others (docs/design/tenancy.md#the-cache).
-func (r *reconciler) findInKind(ctx context.Context, w *v1alpha1.Workspace, kind string, o client.Object) (string, error) {
+func (r *reconciler) findInKind(ctx context.Context, w *v1alpha1.Workspace, kind, selector string, o client.Object) (string, error) {
 	for next := ""; ; {
 		page := &unstructured.UnstructuredList{}
 		page.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind(kind + "List"))
-		err := r.Reader.List(ctx, page, client.InNamespace(w.Namespace), client.Limit(informers.PageSize), client.Continue(next))
+		options := &client.ListOptions{Namespace: w.Namespace, Limit: informers.PageSize, Continue: next, Raw: &metav1.ListOptions{LabelSelector: selector}}
+		err := r.Reader.List(ctx, page, options)
 		if err != nil {
 			return "", fmt.Errorf("listing the %ss: %w", kind, err)
 		}

@@ -148,7 +148,8 @@ func dependentsKeep(f *workspaces) {
 		f.Errorf("it is reconciled again in %s, without an event", delay)
 	}
 	snapshot := f.snapshotOf(w, "")
-	f.must(f.api.Delete(f.Context(), binding))
+	binding.Labels = map[string]string{v1alpha1.AsleepLabel: "true"} // a sleeping sandbox is no dependent
+	f.must(f.api.Update(f.Context(), binding))
 	f.expectKept(w, available, "the MountSnapshot "+snapshot.Name+" needs it")
 	f.expectFiles(snapshot, "file")
 

@@ -4,6 +4,7 @@ package agentsandbox
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -19,8 +20,18 @@ const (
 	// ClaimUIDLabel is set on a Pod when a claim adopts it. Any account that may label the Pod can forge it.
 	ClaimUIDLabel = "agents.x-k8s.io/claim-uid"
 
-	podNameAnnotation     = "agents.x-k8s.io/pod-name"     // on a Sandbox whose Pod has a different name
-	sandboxNameAnnotation = "agents.x-k8s.io/sandbox-name" // on a claim, set before its status, also by clients
+	// SandboxNameAnnotation is set on a claim before its status. A new claim gets the warm Sandbox that it names, or else
+	// any other. agent-sandbox does not promise that, and does not check that the Sandbox is ready and current.
+	SandboxNameAnnotation = "agents.x-k8s.io/sandbox-name"
+	// TemplateAnnotation is the name of the template from which a warm Sandbox was made.
+	TemplateAnnotation = "agents.x-k8s.io/sandbox-template-ref"
+	// TemplateHashLabel is a digest of the content of that template.
+	TemplateHashLabel = "agents.x-k8s.io/sandbox-template-hash"
+
+	podNameAnnotation = "agents.x-k8s.io/pod-name" // on a Sandbox whose Pod has a different name
+
+	// Strip keeps a claim's condition Ready in these.
+	readyAnnotation, reasonAnnotation, messageAnnotation = "ready/status", "ready/reason", "ready/message"
 )
 
 // Resource identifies an API resource of agent-sandbox.
@@ -34,28 +45,65 @@ func Claims() Resource {
 	return Resource{"extensions.agents.x-k8s.io/v1beta1", ClaimKind, "sandboxclaims"}
 }
 
+// Pools returns the SandboxWarmPool resource.
+func Pools() Resource { return Resource{Claims().APIVersion, "SandboxWarmPool", "sandboxwarmpools"} }
+
+// Templates returns the SandboxTemplate resource.
+func Templates() Resource {
+	return Resource{Claims().APIVersion, "SandboxTemplate", "sandboxtemplates"}
+}
+
 // GroupVersionResource returns the resource as clients name it.
 func (r Resource) GroupVersionResource() schema.GroupVersionResource {
 	return schema.FromAPIVersionAndKind(r.APIVersion, r.Kind).GroupVersion().WithResource(r.Plural)
 }
 
-// Strip returns what Owners reads of a Sandbox or a claim. Its size does not depend on what a tenant writes.
+// Strip returns what the controller reads of a Sandbox or a claim. Its size does not depend on what a tenant writes.
 func Strip(o metav1.Object) *metav1.PartialObjectMetadata {
 	stripped := &metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
-		Namespace: o.GetNamespace(), Name: o.GetName(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(), DeletionTimestamp: o.GetDeletionTimestamp(),
+		Namespace: o.GetNamespace(), Name: o.GetName(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(),
+		CreationTimestamp: o.GetCreationTimestamp(), DeletionTimestamp: o.GetDeletionTimestamp(),
 	}}
 	const limit = validation.DNS1123SubdomainMaxLength + 1 // a truncated name matches no object
 	short := func(name string) string { return strings.Clone(name[:min(len(name), limit)]) }
-	annotations := map[string]string{podNameAnnotation: o.GetAnnotations()[podNameAnnotation], sandboxNameAnnotation: SandboxName(o)}
-	for key, name := range annotations {
-		if name != "" {
-			metav1.SetMetaDataAnnotation(&stripped.ObjectMeta, key, short(name))
+	ready := Ready(o)
+	for key, value := range map[string]string{
+		podNameAnnotation: short(o.GetAnnotations()[podNameAnnotation]), SandboxNameAnnotation: short(SandboxName(o)),
+		TemplateAnnotation: short(o.GetAnnotations()[TemplateAnnotation]),
+		readyAnnotation:    short(string(ready.Status)), reasonAnnotation: short(ready.Reason), messageAnnotation: fmt.Sprintf("%.512s", ready.Message),
+	} {
+		if value != "" {
+			metav1.SetMetaDataAnnotation(&stripped.ObjectMeta, key, value)
 		}
 	}
-	if ref := metav1.GetControllerOf(o); ref != nil && ref.Kind == ClaimKind {
-		stripped.OwnerReferences = []metav1.OwnerReference{{Kind: ClaimKind, Name: short(ref.Name), UID: types.UID(short(string(ref.UID))), Controller: ref.Controller}}
+	if hash := o.GetLabels()[TemplateHashLabel]; hash != "" {
+		stripped.Labels = map[string]string{TemplateHashLabel: hash}
+	}
+	if ref := metav1.GetControllerOf(o); ref != nil {
+		stripped.OwnerReferences = []metav1.OwnerReference{{Kind: short(ref.Kind), Name: short(ref.Name), UID: types.UID(short(string(ref.UID))), Controller: ref.Controller}}
 	}
 	return stripped
+}
+
+// Ready returns the condition Ready of a claim, or of what Strip has kept of it. It is empty until there is one.
+func Ready(claim metav1.Object) metav1.Condition {
+	whole, isWhole := claim.(*unstructured.Unstructured)
+	if !isWhole {
+		kept := claim.GetAnnotations()
+		return metav1.Condition{Status: metav1.ConditionStatus(kept[readyAnnotation]), Reason: kept[reasonAnnotation], Message: kept[messageAnnotation]}
+	}
+	conditions, _, _ := unstructured.NestedSlice(whole.Object, "status", "conditions")
+	for _, c := range conditions {
+		fields, _ := c.(map[string]any)
+		text := func(key string) string {
+			value, _ := fields[key].(string)
+			return value
+		}
+		if text("type") == "Ready" {
+			return metav1.Condition{Status: metav1.ConditionStatus(text("status")), Reason: text("reason"), Message: text("message")}
+		}
+	}
+	return metav1.Condition{}
 }
 
 // PodName returns the name of the Pod that a Sandbox names.
@@ -70,7 +118,7 @@ func SandboxName(claim metav1.Object) string {
 	if whole, ok := claim.(*unstructured.Unstructured); ok {
 		inStatus, _, _ = unstructured.NestedString(whole.Object, "status", "sandbox", "name")
 	}
-	return cmp.Or(inStatus, claim.GetAnnotations()[sandboxNameAnnotation])
+	return cmp.Or(inStatus, claim.GetAnnotations()[SandboxNameAnnotation])
 }
 
 // GetFunc reads an object. It returns nil and no error if the object does not exist.

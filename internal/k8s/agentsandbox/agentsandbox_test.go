@@ -23,7 +23,7 @@ func TestAStrippedObjectIsSmallWhateverATenantWrites(t *testing.T) {
 
 func TestAClaimWhoseHintWasIgnoredNamesTheSandboxInItsStatus(t *testing.T) {
 	claim := &unstructured.Unstructured{Object: map[string]any{"status": map[string]any{"sandbox": map[string]any{"name": "assigned"}}}}
-	claim.SetAnnotations(map[string]string{sandboxNameAnnotation: "hinted"})
+	claim.SetAnnotations(map[string]string{SandboxNameAnnotation: "hinted"})
 	if whole, cached := SandboxName(claim), SandboxName(Strip(claim)); whole != "assigned" || cached != "assigned" {
 		t.Errorf("the claim names %q, and %q in the cache", whole, cached)
 	}

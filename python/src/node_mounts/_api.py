@@ -33,6 +33,9 @@ STREAM_TIMEOUT = 90
 NO_STORE_MARKER = "denied request: KindDisabled: "
 # The name of a Workspace whose dry run no other policy refuses. client/store.go has the same.
 STORE_CHECK_NAME = "store-check"
+# Marks the MountBinding of a sleeping sandbox, which no controller watches.
+ASLEEP_LABEL = "mounts.datalayer.io/asleep"
+NOT_ASLEEP = f"!{ASLEEP_LABEL}"
 
 
 @dataclass(frozen=True)
@@ -57,8 +60,6 @@ RETAINED = Resource("mounts.datalayer.io", "v1alpha1", "retaineddata", "Retained
 EXPORTS = Resource("mounts.datalayer.io", "v1alpha1", "mountexports", "MountExport")
 CLAIMS = Resource("extensions.agents.x-k8s.io", "v1beta1", "sandboxclaims", "SandboxClaim")
 SANDBOXES = Resource("agents.x-k8s.io", "v1beta1", "sandboxes", "Sandbox")
-POOLS = Resource(CLAIMS.group, CLAIMS.version, "sandboxwarmpools", "SandboxWarmPool")
-TEMPLATES = Resource(CLAIMS.group, CLAIMS.version, "sandboxtemplates", "SandboxTemplate")
 
 
 class Transport(Protocol):
@@ -107,7 +108,7 @@ def response_error(status: int | None, body: str | bytes | None) -> ApiError:
     error = api_error("Unavailable" if is_transient else reason, message)
     if reason == "Forbidden" and "exceeded quota" in message:
         error.remedy = "Delete other such objects, or raise the namespace's ResourceQuota."
-    elif reason == "Forbidden" and f'{SANDBOXES.group}" in the namespace' in message:
+    elif reason == "Forbidden" and re.search(r'agents\.x-k8s\.io" in the namespace|on sandboxclaims', message):
         error.remedy = "Check the namespace, and use an account that the chart's value services has created."
     elif reason == "Forbidden" and '"services/proxy"' in message:
         error.remedy = "Ask an administrator to add one of your groups to the Helm value controller.exportGroups."
@@ -180,26 +181,25 @@ class Api:
             if not options["_continue"]:
                 return items
 
-    async def list_cached(self, resource: Resource, namespace: str, labels: str) -> Sequence[Json]:
-        """Reads the API server's cache, which may be behind. For `list`, it may read the whole namespace from etcd."""
-        listed = await self._custom("list", resource, namespace, label_selector=labels, resource_version="0")
-        return tuple(listed["items"])
-
-    async def select(self, resource: Resource, namespace: str, fields: dict[str, str]) -> Sequence[Json]:
-        """Returns the objects whose fields have these values, with one request.
+    async def select(
+        self, resource: Resource, namespace: str, fields: dict[str, str], labels: str = ""
+    ) -> Sequence[Json]:
+        """Returns the objects with these labels whose fields have these values, with one request.
 
         Kubernetes 1.30 cannot select by the fields of a custom resource. There it returns all objects, so the caller
         must filter them too.
         """
         if not fields:
-            return await self.list(resource, namespace, "")
+            return await self.list(resource, namespace, labels)
         terms = (key + "=" + re.sub(r"[\\,=]", r"\\\g<0>", value) for key, value in fields.items())
         try:
-            selected = await self._custom("list", resource, namespace, field_selector=",".join(terms))
+            selected = await self._custom(
+                "list", resource, namespace, field_selector=",".join(terms), label_selector=labels
+            )
         except ApiError as error:
             if error.reason != "BadRequest":
                 raise
-            return await self.list(resource, namespace, "")
+            return await self.list(resource, namespace, labels)
         return tuple(selected["items"])
 
     async def create(self, resource: Resource, metadata: Json, spec: Json, **options: Any) -> Json:

@@ -2,7 +2,8 @@
 
 One MountBinding is one request: an application that waits for one of its mounts starts only when it has them all. A
 call continues the request that has one of its targets, so a repeated or corrected call completes what an earlier one
-began, in any process. Any other call is a new request, whose failure delays no other application.
+began, in any process. Any other call is a new request, whose failure delays no other application. A sandbox is
+one request for all calls, so that it keeps their mounts through its sleep.
 """
 
 import copy
@@ -71,6 +72,14 @@ class Binding:
         self.unmounted_copies: list[Json] = o.get("status", {}).get("unmountedCopies", [])
         self.workspace_statuses: list[Json] = o.get("status", {}).get("workspaces", [])
         self.failing_saves = find_condition(o, "Saved", "False")
+        sandbox, state = o["spec"].get("sandbox", {}), o.get("status", {}).get("sandbox", {})
+        self.is_sandbox = bool(sandbox)
+        self.phase: str = state.get("phase", "")  # of a sandbox, once the controller has acted on its spec
+        if "end" in sandbox or self.phase == "Ending" or (sandbox and "deletionTimestamp" in o["metadata"]):
+            self.phase = "Ending"
+        elif sandbox.get("wakeRequest", 0) > state.get("wakeRequest", 0) or self.phase == "Replacing":
+            self.phase = "Starting"
+        self.is_awake = not sandbox or (self.phase in ("Starting", "Running") and "awakeUntil" in sandbox)
 
     def status(self, target: str) -> Json:
         """Returns the state of a target under the current spec."""
@@ -186,6 +195,7 @@ def plan_writes(
 ) -> list[tuple[Binding | None, dict[str, Json]]]:
     """Returns the MountBindings that a call writes, each with its new entries. None stands for a new one."""
     continued = [binding for binding in bindings if binding.is_continued_by(call)]
+    continued = continued or [b for b in bindings if b.is_sandbox and b.object["spec"]["policy"] == policy]
     if not continued:
         return [(_find_idle(bindings, call), dict(call))]
     continued.sort(key=lambda binding: not binding.with_state("Failed"))
@@ -202,6 +212,6 @@ def _find_idle(bindings: Sequence[Binding], call: Entries) -> Binding | None:
     for binding in bindings:
         pinned = binding.commits().keys()
         is_for_others = bool(pinned) and pinned.isdisjoint(call)
-        if not binding.entries and not is_for_others:
+        if not (binding.entries or is_for_others or binding.is_sandbox):
             return binding
     return None

@@ -215,6 +215,8 @@ _REMEDIES = REMEDIES | {
     "ParentChanged": "Call fork() again, and apply the first fork's patch() there. To drop the workspace's changes"
     " instead, pass force=True. If Git ignores all of them, overwrite_ignored=True is enough.",
     "RequestCanceled": "Repeat the call if you still need it.",
+    "ReplacementRequired": "Pass the mounts that the sandbox has, or join it as it is with get_sandbox(). To end its"
+    " processes, pass replace=True.",
     "NotGrown": "It is mounted with its old size, and keeps its changes. Pass that size=, or remove the cause in the"
     " message, call unmount(), and mount it again.",
 }

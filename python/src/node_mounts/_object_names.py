@@ -62,8 +62,8 @@ class Names:
         return unescape(str(name.removeprefix(prefix))) if is_own else ObjectName(name)
 
     def to_claim(self, workspace: str) -> str:
-        """Returns the name of this user's SandboxClaim whose workdir is the workspace."""
-        identity = f"{self.policy}/{self.to_object(workspace)}/{self.user or ''}"  # as in client/sandboxes.go
+        """Returns the name of this user's sandbox whose workdir is the workspace."""
+        identity = f"{self.policy}/{self.to_object(workspace)}/{self.user or ''}"  # as in api/v1alpha1/sandbox.go
         return "workspace-" + hashlib.sha256(identity.encode()).hexdigest()[:32]
 
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
 from kubernetes.utils import parse_quantity
 
@@ -28,6 +29,7 @@ from ._errors import (
     ApiError,
     GitError,
     NodeMountsError,
+    api_error,
     check_types,
     invalid_argument,
     mount_error,
@@ -39,7 +41,6 @@ from ._export import Export
 from ._git_hosts import check_host
 from ._history import History
 from ._input import Duration, deadline_after
-from ._keys import withdraw_unmounted
 from ._mounts import COMMIT, Git, Mount, Workspace, check_mounts, generated_names, with_names
 from ._object_names import qualified
 from ._pods import POLL_INTERVAL, find_problem, raise_problem
@@ -48,8 +49,6 @@ from ._retained import Retained, is_of_other_service
 from ._scope import (
     OWNER_LABEL,
     Scope,
-    claim_scope,
-    find_access,
     find_scope,
     is_same_author,
     is_same_user,
@@ -71,8 +70,7 @@ FAILURE_GRACE_PERIOD = 10
 UNRESOLVED_COMMIT = "0" * 40
 
 Result = tuple[tuple[str, ...], Mapping[str, str], Mapping[str, str], Mapping[str, Loss], Scope]  # as in Mounted
-# Waits for mounts that have been requested.
-Wait = Callable[[], Awaitable[Result]]
+B = TypeVar("B", bound=Binding)
 # Compares a MountBinding's spec with the access of a call.
 UserFilter = Callable[[Json, Json], bool]
 
@@ -106,65 +104,38 @@ class Operations:
 
     async def mount(self, into: Destination, mounts: Sequence[Mount], user: str | None) -> Result:
         check_mounts(mounts)
-        wait = await self._request(await self._scope(into, user, "into"), mounts, may_have_bindings=True)
-        return await wait()
-
-    async def check_for_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> None:
-        """Raises what `request_in_new` would, for a claim that is not created yet. Both use the same commits."""
-        scope = claim_scope(claim, {"policy": self.policy, "user": user})
-        for mount in mounts:
-            if isinstance(mount, Workspace):
-                await self.workspaces.check_mount(mount, scope.namespace)
-        call, _ = await self._entries(scope, mounts, ())
-        if user is not None:  # an author's request names the Pod
-            metadata = {"namespace": scope.namespace, "name": suffixed_name(scope.owner["name"], "check")}
-            spec = scope.access | {"pods": scope.pods, "mounts": list(call.values())}
-            with naming_arguments(mounts, list(call)):
-                await self.api.create(BINDINGS, metadata, spec, dry_run="All")
-
-    async def request_in_new(self, claim: Json, mounts: Sequence[Mount], user: str | None) -> Wait:
-        """Requests mounts for a claim that the caller has just created, with six fewer reads than `mount` needs."""
-        scope = claim_scope(claim, await find_access(self.api, self.policy, user))
-        if "author" in scope.access:  # an author may name only one Pod
-            scope = await self._scope(scope.destination, user, "into")
-        return await self._request(scope, mounts, may_have_bindings=False)
-
-    async def _request(self, scope: Scope, mounts: Sequence[Mount], *, may_have_bindings: bool) -> Wait:
+        scope = await self._scope(into, user, "into")
         mounts = with_names(mounts, scope.owner["uid"], scope.user, scope.names)
-        self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
-        for mount in mounts:
-            if isinstance(mount, Workspace):
-                await self.workspaces.check_mount(mount, scope.namespace)
         while True:
             with self._races.suppressed():
-                own = await self._bindings(scope) if may_have_bindings else []
-                related = await self._related_with_workspaces(scope, mounts, own) if may_have_bindings else []
-                may_have_bindings = True  # the next attempt follows another write
-                before = own + related
-                call, commits = await self._entries(scope, mounts, before)
+                own = await self._bindings(scope)
+                related = await self._related_with_workspaces(scope, mounts, own)
+                call, commits = await self.prepare(scope.namespace, mounts, own + related)
                 written = [await self._set_templates(binding, mounts, call) for binding in related]
                 continued = {target for binding in related for target in binding.same_workspaces(call)}
                 if rest := {target: entry for target, entry in call.items() if target not in continued}:
                     written += await self._write(scope, mounts, own, rest, commits)
-                return partial(self._until_complete, scope, call, before, written)
-
-    async def _until_complete(
-        self, scope: Scope, call: Entries, before: list[Binding], written: list[Binding]
-    ) -> Result:
-        targets = tuple(call)
-        # The status may still have a failure whose cause the caller has just removed.
-        failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
+                break
         losses: dict[str, Loss] = {}
         for binding in written:
-            stale = {target for target, entry in binding.entries.items() if intent_of(entry) in failed}
-            binding = await self.until_mounted(binding, call, stale)
-            if binding.workspaces(targets):
-                self._report_creations(binding, before)
-                losses |= binding.losses(targets)
-                warn_of_problems(binding.object)
+            mounted = await self.until_complete(binding, call, own + related)
+            if not mounted.is_awake:
+                raise api_error("NotFound", f"the sandbox {binding.name} has stopped", "Call its resume() first.")
+            losses |= mounted.losses(call)
         pinned = {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}
         workspaces = {target: scope.names.to_plain(name) for target, name in self._awaited.items()}
-        return targets, pinned, workspaces, losses, scope
+        return tuple(call), pinned, workspaces, losses, scope
+
+    async def until_complete(self, binding: B, call: Entries, before: Sequence[Binding]) -> B:
+        """Waits for the mounts of a call that has changed the requests `before`, and reports on their workspaces."""
+        # The status may still have a failure whose cause the caller has just removed.
+        failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
+        stale = {target for target, entry in binding.entries.items() if intent_of(entry) in failed}
+        binding = await self.until_mounted(binding, call, stale)
+        if binding.workspaces(call):
+            self._report_creations(binding, before)
+            warn_of_problems(binding.object)
+        return binding
 
     async def _related_with_workspaces(
         self, scope: Scope, mounts: Sequence[Mount], own: Sequence[Binding]
@@ -190,18 +161,24 @@ class Operations:
             if status.get("created") and status["appliedTemplate"] not in applied_earlier:
                 self.workspaces.report(status["name"], {"reason": "Created", "message": "created"}, {})
 
-    async def _entries(
-        self, scope: Scope, mounts: Sequence[Mount], bindings: Sequence[Binding]
-    ) -> tuple[Entries, Json]:
+    async def prepare(
+        self, namespace: str, mounts: Sequence[Mount], bindings: Sequence[Binding]
+    ) -> tuple[dict[str, Json], Json]:
         """Returns the entries of a call, and the content of COMMITS_ANNOTATION for them."""
+        self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
+        mounted = {t: entry for b in bindings for t, entry in b.entries.items() if b.status(t)["state"] == "Mounted"}
         call = {mount.target: mount.to_dict() for mount in mounts}
         commits: Json = {}
         for mount in mounts:
             entry = call[mount.target]
             if isinstance(mount, Git) and not COMMIT.fullmatch(mount.ref):
                 commits[mount.target] = await self._pin_commit(mount, entry, bindings)
-            elif isinstance(mount, Workspace) and (template := template_of(entry)):
-                await self._complete_template(scope, mount, template, bindings)
+            elif isinstance(mount, Workspace) and _is_repeated(mount, mounted.get(mount.target, {})):
+                call[mount.target] = mounted[mount.target]
+            elif isinstance(mount, Workspace):
+                await self.workspaces.check_mount(mount, namespace)
+                if template := template_of(entry):
+                    await self._complete_template(namespace, mount, template, bindings)
         return call, commits
 
     async def _pin_commit(self, mount: Git, entry: Json, bindings: Sequence[Binding]) -> Json:
@@ -218,7 +195,7 @@ class Operations:
         return known
 
     async def _complete_template(
-        self, scope: Scope, mount: Workspace, template: Json, bindings: Sequence[Binding]
+        self, namespace: str, mount: Workspace, template: Json, bindings: Sequence[Binding]
     ) -> None:
         """Fills in the attempt and the commit."""
         attempt = max((b.next_attempt(mount.target) for b in bindings if mount.target in b.entries), default=0)
@@ -228,13 +205,13 @@ class Operations:
         if repository is None or COMMIT.fullmatch(repository.ref):
             return
         template["revision"] = repository.ref
-        if await self.workspaces.is_opened(mount.name, scope.namespace):  # so a resume needs no Git server
+        if await self.workspaces.is_opened(mount.name, namespace):  # so a resume needs no Git server
             template["git"]["commit"] = UNRESOLVED_COMMIT
             return
         try:
             resolved = await self._resolve(repository)
         except GitError:
-            if not await self.workspaces.is_retained(mount.name, scope.namespace):
+            if not await self.workspaces.is_retained(mount.name, namespace):
                 raise
             resolved = {"commit": UNRESOLVED_COMMIT}  # retained data has its base too
         template["git"]["commit"] = resolved["commit"]
@@ -281,8 +258,8 @@ class Operations:
         metadata = metadata | _metadata(scope, name) | {"labels": {OWNER_LABEL: scope.owner["uid"]}}
         return await self.api.create(BINDINGS, metadata, spec)
 
-    async def until_mounted(self, binding: Binding, call: Entries, stale: Collection[str] = ()) -> Binding:
-        """Waits for a whole request, including the mounts of earlier calls."""
+    async def until_mounted(self, binding: B, call: Entries, stale: Collection[str] = ()) -> B:
+        """Waits for a whole request, including the mounts of earlier calls, or until its sandbox has stopped."""
         own = {target: intent_of(call[target]) for target in binding.entries if target in call}
 
         def failures(b: Binding) -> list[Json]:
@@ -300,12 +277,14 @@ class Operations:
             return bool(failed) and may_clear(failed[0])
 
         def has_result(b: Binding) -> bool:
-            return bool(failures(b)) or not b.with_state("Pending")
+            return bool(failures(b)) or not b.with_state("Pending") or not b.is_awake
 
         while True:
-            binding = await self._watch(binding, lambda b: has_result(b) or bool(b.claim_without_running_pod()))
-            binding = await self._watch(binding, has_result, POLL_INTERVAL)
-            binding = await self._watch(binding, lambda b: not is_retrying(b), FAILURE_GRACE_PERIOD)
+            binding = await self.watch(binding, lambda b: has_result(b) or bool(b.claim_without_running_pod()))
+            binding = await self.watch(binding, has_result, POLL_INTERVAL)
+            binding = await self.watch(binding, lambda b: not is_retrying(b), FAILURE_GRACE_PERIOD)
+            if not binding.is_awake:
+                return binding
             if failed := failures(binding):
                 error = mount_error(*_details(failed[0]))
                 if error.target not in own:
@@ -357,14 +336,27 @@ class Operations:
         return await self.unmount_in(scope, targets, is_same_author if user is None else is_same_user)
 
     async def unmount_in(self, scope: Scope, targets: Sequence[str], is_own: UserFilter = is_same_user) -> list[str]:
+        return await self._unmount(lambda: self._bindings_with(scope, targets, is_own), scope.namespace, targets)
+
+    async def unmount_from(self, binding: Binding, targets: Sequence[str]) -> None:
+        """Unmounts from one MountBinding, and not from a later one of its name."""
+        metadata = binding.object["metadata"]
+
+        async def read() -> list[Binding]:
+            o = await self.api.get(BINDINGS, metadata["namespace"], binding.name)
+            return [Binding(o)] if o["metadata"]["uid"] == metadata["uid"] else []
+
+        await self._unmount(read, metadata["namespace"], targets)
+
+    async def _unmount(
+        self, read: Callable[[], Awaitable[list[Binding]]], namespace: str, targets: Sequence[str]
+    ) -> list[str]:
         found: dict[str, set[str]] = {}  # by MountBinding; after a lost response, it may no longer list them
         statuses: dict[str, Json] = {}  # of the awaited workspaces, by target
         while True:
             with self._races.suppressed():
                 affected = []
-                bindings = await self._bindings_with(scope, targets, is_own)
-                await withdraw_unmounted(self.api, scope, bindings, targets)
-                for binding in bindings:
+                for binding in await read():
                     present = found.setdefault(binding.name, set())
                     present |= binding.targets() & set(targets)
                     if not present:
@@ -379,12 +371,12 @@ class Operations:
         unconfirmed = set(self._awaited)
         for binding in affected:
             with unless_not_found():  # it is deleted with its Pod or its claim
-                await self._until_unmounted(binding, targets)
+                await self.until_unmounted(binding, targets)
                 unconfirmed -= found[binding.name]
         for target in unconfirmed:
-            await self.workspaces.until_released(self._awaited[target], scope.namespace, statuses[target])
+            await self.workspaces.until_released(self._awaited[target], namespace, statuses[target])
         for name in self._awaited.values():
-            await self.workspaces.warn_of_loss(name, scope.namespace)
+            await self.workspaces.warn_of_loss(name, namespace)
         return [target for target in targets if any(target in present for present in found.values())]
 
     async def _bindings_with(self, scope: Scope, targets: Sequence[str], is_own: UserFilter) -> list[Binding]:
@@ -395,7 +387,7 @@ class Operations:
         related = await list_related_bindings(self.api, scope)
         return bindings + [Binding(o) for o in related if is_own(o["spec"], scope.access)]
 
-    async def _until_unmounted(self, binding: Binding, targets: Sequence[str]) -> None:
+    async def until_unmounted(self, binding: Binding, targets: Sequence[str]) -> None:
         """Waits until the targets are unmounted and saved, and deletes the MountBinding if nothing else needs it."""
 
         def remaining(b: Binding) -> list[Json]:
@@ -407,7 +399,9 @@ class Operations:
             rest = remaining(b)
             return not rest or rest[0]["reason"] == "Held"
 
-        binding = await self._watch(binding, is_over)
+        if binding.phase == "Asleep":  # it has no Pod, and no controller watches it
+            return
+        binding = await self.watch(binding, is_over)
         if rest := remaining(binding):
             reason, message, target = _details(rest[0])
             if reason == "Held":
@@ -417,7 +411,7 @@ class Operations:
                     failure["reason"], f"the final save at {target} is not stored: {failure['message']}"
                 )
             raise timeout_error(reason, message, target)
-        while not (binding.targets() or binding.commits()):
+        while not (binding.targets() or binding.commits() or binding.is_sandbox):
             if await self.api.delete(BINDINGS, binding.object, same="resourceVersion"):
                 return
             binding = Binding(await self.api.get(BINDINGS, binding.object["metadata"]["namespace"], binding.name))
@@ -460,7 +454,7 @@ class Operations:
             gone = {copy.id for copy in copies}
             for binding in await self._bindings(scope):
                 with unless_not_found():
-                    await self._watch(binding, lambda b: gone.isdisjoint(c["id"] for c in b.unmounted_copies))
+                    await self.watch(binding, lambda b: gone.isdisjoint(c["id"] for c in b.unmounted_copies))
         else:
             warn_nothing_deleted(f"the user has no such copy in {scope.destination.name}", "Check copies() and user=.")
         return copies
@@ -475,7 +469,7 @@ class Operations:
             raise mount_error("CopyNotFound", "no call for this user has mounted a writable copy there", target)
         old = owners[0].statuses[target]["copyID"]
         await self._discard(scope, [old])
-        binding = await self._watch(owners[0], lambda b: b.statuses.get(target, {}).get("copyID") != old)
+        binding = await self.watch(owners[0], lambda b: b.statuses.get(target, {}).get("copyID") != old)
         await self.until_mounted(binding, {target: owners[0].entries[target]})
 
     async def _refuse_workspaces(self, scope: Scope, targets: Sequence[str], argument: str) -> None:
@@ -496,7 +490,7 @@ class Operations:
                 raise
             o = await self.api.get(BINDINGS, scope.namespace, name)
         try:
-            binding = await self._watch(Binding(o), lambda b: not is_pending(b.condition))
+            binding = await self.watch(Binding(o), lambda b: not is_pending(b.condition))
         finally:
             with suppress(ApiError):  # it mounts nothing, and is deleted with its Pod
                 await Api(self.api.transport).delete(BINDINGS, o)
@@ -515,23 +509,27 @@ class Operations:
             reasons = ("InProgress", "WaitingForController", "PodNotReady")
             return [s for s in b.with_state("Pending") if s["reason"] in reasons]
 
-        bindings = [await self._watch(binding, lambda b: not changing(b)) for binding in await self._bindings(scope)]
+        bindings = [await self.watch(binding, lambda b: not changing(b)) for binding in await self._bindings(scope)]
         for binding in bindings:
             if statuses := changing(binding):
                 raise timeout_error(*_details(statuses[0]))
         return bindings
 
-    async def _watch(self, binding: Binding, done: Callable[[Binding], bool], seconds: float = math.inf) -> Binding:
+    async def watch(self, binding: B, done: Callable[[B], bool], seconds: float = math.inf) -> B:
         """Returns the first version that `done` accepts, or the last one if the time is up."""
 
         def observe(o: Json) -> bool:
-            version = Binding(o)
+            version = type(binding)(o)
             if done(version):
                 return True
             self._report_progress(version)
             return False
 
-        return Binding(await self.api.watch(BINDINGS, binding.object, observe, seconds))
+        return type(binding)(await self.api.watch(BINDINGS, binding.object, observe, seconds))
+
+    def follow(self, workspaces: Mapping[str, str]) -> None:
+        """Makes `watch` report the progress of these workspaces, by target."""
+        self._awaited = dict(workspaces)
 
     def _report_progress(self, binding: Binding) -> None:
         if not binding.is_current:
@@ -547,6 +545,15 @@ def note_failed_unmount(original: BaseException | None, error: NodeMountsError) 
     if original is None:
         raise error
     original.add_note(f"The unmount failed too: {error}")
+
+
+def _is_repeated(mount: Workspace, entry: Json) -> bool:
+    """Reports whether an entry comes from an equal call, so that neither Git nor the controller has more to do."""
+    planned = mount.to_dict()
+    repository = mount.repository()
+    if repository and not COMMIT.fullmatch(repository.ref):
+        template_of(planned)["revision"] = repository.ref
+    return mount.branch is None and intent_of(planned) == intent_of(entry)
 
 
 def _ref_key(mount: Git) -> str:

@@ -3,46 +3,36 @@
 from collections.abc import Iterable
 from contextlib import suppress
 
-from ._api import CLAIMS, SANDBOXES, WORKSPACES, Api, unless_not_found
+from ._api import BINDINGS, NOT_ASLEEP, WORKSPACES, Api, unless_not_found
 from ._errors import ApiError, NodeMountsError, warn
-from ._object_names import Names, ObjectName, qualified
+from ._object_names import Names
 from ._pods import is_node_not_ready
 from ._scope import read_pod
 from ._types import Json, Pod
-from ._users import USER_LABEL, user_digest
 from ._workspaces import Workspaces, owner_fields
 
 # The reasons with which a call for a sandbox can fail because a node is lost.
-_SYMPTOMS = ("NodeNotReady", "WorkspaceInUse", "CommandInterrupted")
+_SYMPTOMS = ("NodeNotReady", "WorkspaceInUse", "CommandInterrupted", "Unmounting")
 
 
 async def take_over(api: Api, workspaces: Workspaces, workspace: str, writer: str, user: str | None) -> None:
-    """If the writer is in a sandbox, that sandbox could otherwise neither continue nor be replaced."""
+    """If the writer is in a sandbox, this waits until the controller has taken that out of its Pod."""
     is_retry = (await workspaces.get(workspace, user))["spec"].get("takeover") == writer
     o = await workspaces.set_takeover(workspace, writer, user)
-    if o["status"].get("writer") != writer and not is_retry:
-        warn(f"nothing was taken over: {writer!r} is not the writer of the workspace {workspace}")
-    if o["status"].get("writer") != writer or not await _is_in_sandbox(api, o):
+    if o["status"].get("writer") != writer:
+        if not is_retry:
+            warn(f"nothing was taken over: {writer!r} is not the writer of the workspace {workspace}")
         return
-    namespace, owner = o["metadata"]["namespace"], Names.of(o["spec"])
-    for other in await api.select(WORKSPACES, namespace, owner_fields(owner.user, None)):
-        is_in_same_pod = "writer" in other["status"] and other["status"].get("podUID") == o["status"]["podUID"]
-        if is_in_same_pod and _owner(other) == _owner(o) and other["spec"].get("takeover") != other["status"]["writer"]:
-            name = qualified(namespace, ObjectName(other["metadata"]["name"]))
-            await workspaces.set_takeover(name, other["status"]["writer"], None)
-    for claim in await api.list(CLAIMS, namespace, f"{USER_LABEL}={user_digest(owner.policy, owner.user)}"):
-        has_pod = claim.get("status", {}).get("sandbox", {}).get("name") == o["status"]["podName"]
-        if has_pod and "volumeClaimTemplates" not in claim["spec"]:  # its deletion would delete those volumes
-            await api.delete(CLAIMS, claim)
 
+    def runs_there(binding: Json) -> bool:
+        state = binding["status"].get("sandbox", {})
+        has_volumes = "volumeClaimTemplates" in binding["spec"].get("sandbox", {})  # then the Pod stays
+        return state.get("phase") == "Running" and state.get("podUID") == o["status"].get("podUID") and not has_volumes
 
-def _owner(o: Json) -> tuple[Names, str | None]:
-    return Names.of(o["spec"]), o["spec"].get("author", {}).get("name")
-
-
-async def _is_in_sandbox(api: Api, o: Json) -> bool:
-    owners = (await _writers_pod(api, o)).get("metadata", {}).get("ownerReferences", ())
-    return any(owner["kind"] == SANDBOXES.kind for owner in owners)
+    with suppress(ApiError):  # the takeover stands, also if the caller may not list MountBindings
+        fields = owner_fields(Names.of(o["spec"]).user, None)
+        for binding in filter(runs_there, await api.select(BINDINGS, o["metadata"]["namespace"], fields, NOT_ASLEEP)):
+            await api.watch(BINDINGS, binding, lambda b: not runs_there(b))
 
 
 async def _writers_pod(api: Api, o: Json) -> Json:

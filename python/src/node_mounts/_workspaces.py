@@ -8,7 +8,17 @@ from datetime import datetime, timedelta
 
 from kubernetes.utils import parse_quantity
 
-from ._api import BINDINGS, CLAIMS, RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
+from ._api import (
+    BINDINGS,
+    CLAIMS,
+    NOT_ASLEEP,
+    RETAINED,
+    WORKSPACES,
+    Api,
+    find_condition,
+    ready_condition,
+    unless_not_found,
+)
 from ._bindings import Binding, needs_existing_workspace
 from ._errors import (
     ApiError,
@@ -20,7 +30,7 @@ from ._errors import (
     warn_nothing_deleted,
 )
 from ._mounts import Workspace
-from ._object_names import Names, ObjectName, qualified
+from ._object_names import Names, ObjectName
 from ._retained import (
     Deletion,
     check_owner,
@@ -57,6 +67,10 @@ class Workspaces:
         """Reports whether a node is known to have had the workspace, whose base is then final."""
         o = await self._find(ObjectName(name), namespace)
         return o is not None and was_opened(o)
+
+    async def exists(self, name: str, namespace: str) -> bool:
+        o = await self._find(ObjectName(name), namespace)
+        return o is not None and "deletionTimestamp" not in o["metadata"]
 
     async def is_retained(self, name: str, namespace: str) -> bool:
         """Reports whether a deleted workspace of this name is known to have retained data."""
@@ -206,22 +220,11 @@ class Workspaces:
             await self._refuse_while_mounted(o)
         deletion = Deletion(self._api, WORKSPACES, o)
         await (deletion.retaining() if retain else deletion.purging())
-        await self._end_sandbox_of(o)
         if not (o := await until_deleted(self._api, WORKSPACES, o)):
             return True
         if "podName" in o["status"]:
             raise timeout_error("Terminating", f"the Pod {o['status']['podName']} still has {workspace}")
         raise timeout_error("InProgress", f"the files of {workspace} are not purged yet")
-
-    async def delete_unless_opened(self, o: Json) -> None:
-        """The status may lag behind a node, so the controller decides that through spec.abandon."""
-        name, namespace, uid = (o["metadata"][key] for key in ("name", "namespace", "uid"))
-        with unless_not_found():
-            o = await self._update(qualified(namespace, ObjectName(name)), None, lambda _: {"abandon": uid})
-            o = await self._api.watch(WORKSPACES, o, lambda o: "abandoned" in o["status"] or was_opened(o))
-            if o["status"].get("abandoned") and o["metadata"]["uid"] == uid:
-                await self._api.delete(WORKSPACES, o)
-                await until_deleted(self._api, WORKSPACES, o)
 
     async def _refuse_while_mounted(self, o: Json) -> None:
         if pod := await self._mounting_pod(o):
@@ -232,7 +235,7 @@ class Workspaces:
     async def _mounting_pod(self, o: Json) -> str | None:
         """Asks the MountBindings, because status.podName is set late, and stays until the final save is stored."""
         try:
-            bindings = await self._api.list(BINDINGS, o["metadata"]["namespace"], "")
+            bindings = await self._api.list(BINDINGS, o["metadata"]["namespace"], NOT_ASLEEP)
         except ApiError as error:
             if error.reason != "Forbidden":
                 raise
@@ -257,15 +260,6 @@ class Workspaces:
                 raise
             return error.reason == "NotFound"
         return bool(o["metadata"].get("deletionTimestamp"))
-
-    async def _end_sandbox_of(self, o: Json) -> None:
-        """Follows the Workspace's deletion, after which its sandbox cannot wake."""
-        name = Names.of(o["spec"]).to_claim(ObjectName(o["metadata"]["name"]))
-        try:
-            await self._api.delete(CLAIMS, await self._api.get(CLAIMS, o["metadata"]["namespace"], name))
-        except ApiError as error:
-            if error.reason not in ("NotFound", "NotInstalled", "Forbidden"):  # not every caller uses agent-sandbox
-                raise
 
     async def get(self, workspace: str, user: str | None = None) -> Json:
         name, namespace = split_name(workspace, self._namespace, "workspace")

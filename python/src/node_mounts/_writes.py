@@ -20,6 +20,8 @@ ARGUMENTS = {
     "spec.discard": "writers",
     "spec.mounts": "mounts",
     "spec.policy": "policy",
+    "spec.sandbox.pool": "warmpool",
+    "spec.sandbox.volumeClaimTemplates": "volume_claim_templates",
     "spec.saveNote": "note",
     "spec.takeover": "writer",
     "spec.ttlSeconds": "ttl",
@@ -55,6 +57,8 @@ def naming_arguments(mounts: Sequence[Mount] = (), targets: Sequence[str] = ()) 
     except ApiError as error:
         if error.reason != "Invalid" or not error.causes:
             raise
+        if required := re.search("WorkspaceRequired: (.*)", error.causes[0]["message"]):
+            raise mount_error("WorkspaceRequired", required[1]) from None
         field = error.causes[0].get("field", "")
         argument = ARGUMENTS.get(re.sub(r"\[\d+\]$", "", field))
         target = None

@@ -4,11 +4,10 @@ Install `node-mounts[sandboxes]` to use them.
 """
 
 # _async subclasses the SDK and only passes the calls on, and _sync is generated from it. The rest is shared (see _api):
-# _claims implements the calls of a client, _opening gets a claim with its mounts, and _update changes those of a
-# running sandbox. _session manages the mounts and the sleep of one sandbox, _lease postpones the expiry of its claim,
-# _keys records which Secrets a wake may mount, and _runtime runs its commands. _rewind rewinds its workspaces, _root
-# checks its root, and _temporary deletes the workspaces that end with it. _upstream makes a patch after a pull.
-# _directories and _connection stream data through the processes of _tools.
+# _claims implements the calls of a client. _record is the object from which the controller runs a sandbox, and _start
+# writes a _request into it. _session is one caller's view of a sandbox, and _runtime runs its commands. _rewind rewinds
+# its workspaces, _root checks its root, and _upstream makes a patch after a pull. _directories and _connection stream
+# data through the processes of _tools.
 
 try:
     from ._async import AsyncSandbox, AsyncSandboxClient

@@ -109,7 +109,7 @@ class AsyncSandbox(SdkSandbox):
         await run_async(check_root(self._runtime))
 
     async def unmount(self, *targets: str, timeout: Duration = 120) -> None:
-        """Unmounts `targets`, and waits for the unmounts and final saves.
+        """Unmounts `targets`, and waits for the unmounts and final saves. It does not wake the sandbox.
 
         Raises `InvalidArgumentError` for the working directory or the root, and `HeldError` if a process still uses a
         mount.
@@ -166,8 +166,8 @@ class AsyncSandbox(SdkSandbox):
         current state. If you pass `checkpoint`, the workspace that it belongs to is forked from that checkpoint
         instead.
 
-        Raises `WorkspaceRequiredError` if the sandbox mounts a writable copy that is not a workspace. If the call fails
-        or is interrupted, it deletes all sandboxes and forks that it created.
+        Raises `WorkspaceRequiredError` if the sandbox mounts a writable copy that is not a workspace. The forks have
+        this sandbox's labels. If the call fails or is interrupted, the controller deletes all that it has created.
         """
         return await run_async(self._claims.fork(self, checkpoint, count, to_seconds(timeout)))
 
@@ -218,8 +218,9 @@ class AsyncSandbox(SdkSandbox):
         """Saves a workspace, and lists its changed files.
 
         `since` is the checkpoint to compare with. It defaults to the base commit or image, or for a fork to the state
-        that was forked. Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores,
-        and names them in `ignored_paths`.
+        that was forked. A fork of a fork also takes the `Checkpoint` that was forked first, and those of the forks in
+        between. Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores, and names
+        them in `ignored_paths`.
         """
         return await run_async(self._session.diff(since, target, ignored, to_seconds(timeout)))
 
@@ -292,13 +293,13 @@ class AsyncSandbox(SdkSandbox):
 
     async def is_suspended(self, *, timeout: Duration = 120) -> bool:
         """Reports whether the sandbox sleeps, or has ended."""
-        return await run_async(self._session.running_claim(to_seconds(timeout))) is None
+        return await run_async(self._session.is_suspended(to_seconds(timeout)))
 
     async def terminate(self, *, timeout: Duration = END_TIMEOUT) -> None:
         """Ends the sandbox, waits for the final saves, and purges the temporary workspaces that it mounts.
 
-        Other workspaces are kept, and sandboxes that were forked from this sandbox keep running. This object cannot
-        wake again. After a `WaitTimeoutError`, repeat the call to keep waiting.
+        Other workspaces are kept, and sandboxes that were forked from this sandbox keep running. No caller can wake it
+        again. After a `WaitTimeoutError`, repeat the call to keep waiting.
         """
         await run_async(self._claims.terminate(self, to_seconds(timeout)))
 
@@ -383,7 +384,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
         a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes.
 
-        Raises `MountError` if a mount fails. A failed or canceled call releases the claim that it created.
+        Raises `MountError` if a mount fails. The controller cleans up after a failed or canceled call.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
         timeout = sandbox_ready_timeout if timeout is None else timeout
@@ -400,11 +401,10 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         *,
         user: str | None = None,
     ) -> AsyncSandbox:
-        """Returns an existing sandbox with its mounts, even if another process created the sandbox.
+        """Returns an existing sandbox with its mounts, even if another process created it, and does not wake it.
 
-        If the call or the client sets `user`, another user's sandbox raises `PolicyDeniedError`. If a user's sandbox
-        has no mounts, `user` is required. Raises the SDK's `SandboxNotFoundError` if the claim does not exist or has
-        expired. `resolve_timeout` is in seconds.
+        If the call or the client sets `user`, another user's sandbox raises `PolicyDeniedError`. Raises the SDK's
+        `SandboxNotFoundError` if the sandbox does not exist or has ended. `resolve_timeout` is in seconds.
         """
         sandbox: AsyncSandbox = await run_async(
             self._claims.get(claim_name, namespace, user, to_seconds(resolve_timeout), warmpool_name)
@@ -412,13 +412,18 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         return sandbox
 
     async def list_all_sandboxes(
-        self, namespace: str | None = None, label_selector: str | None = None, *, user: str | None = None
+        self,
+        namespace: str | None = None,
+        label_selector: str | None = None,
+        *,
+        user: str | None = None,
+        include_asleep: bool = False,
     ) -> list[str]:
-        """Lists the claim names of sandboxes, including forks.
+        """Lists the claim names of the sandboxes that are awake, or of all with `include_asleep`. Forks are included.
 
         If the call or the client sets `user`, only that user's sandboxes are listed.
         """
-        return await run_async(self._claims.names(namespace, label_selector, user))
+        return [r.name for r in await run_async(self._claims.find(namespace, label_selector, user, include_asleep))]
 
     async def delete_sandbox(  # type: ignore[override]  # the SDK's method returns None
         self, claim_name: str, namespace: str | None = None, *, user: str | None = None
@@ -426,9 +431,23 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         """Ends a sandbox by its claim name, waits for the final saves, and purges its temporary workspaces.
 
         If the call or the client sets `user`, the sandbox must belong to that user. Returns `False` with a warning if
-        there is no such claim. After a failure it also returns `False`, and logs the error as the SDK does.
+        there is no such sandbox. After a failure it also returns `False`, and logs the error as the SDK does.
         """
         return await run_async(self._claims.delete(claim_name, namespace, user))
+
+    async def delete_sandboxes(
+        self,
+        label_selector: str,
+        namespace: str | None = None,
+        *,
+        user: str | None = None,
+        timeout: Duration = END_TIMEOUT,
+    ) -> list[str]:
+        """Ends all sandboxes with these labels, awake or asleep, as `delete_sandbox` does, and returns their names.
+
+        Forks have the labels of their parent. If the call or the client sets `user`, only that user's sandboxes end.
+        """
+        return await run_async(self._claims.delete_selected(label_selector, namespace, user, to_seconds(timeout)))
 
     async def delete_all(self) -> None:
         """Ends the sandboxes that this client has created, except for those with an `idle_timeout`."""

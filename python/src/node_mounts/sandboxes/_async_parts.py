@@ -46,7 +46,7 @@ class Connector:
     async def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
         response = await run_async(self._runtime.send_request(method, endpoint, *args, **options))
         if options.get("stream"):  # the download continues until the SDK closes the response
-            release, close = self._runtime.session.lease.hold(), response.aclose
+            release, close = self._runtime.session.hold(), response.aclose
 
             async def release_and_close() -> None:
                 release()
@@ -111,7 +111,7 @@ class _Process(AsyncProcessHandle):
     def __init__(self, started: AsyncProcessHandle, commands: "Commands") -> None:
         vars(self).update(vars(started))
         self._commands = commands  # which keeps the connection open
-        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+        self._release = weakref.finalize(self, commands._runtime.session.hold())
         self._monitor = commands._runtime.monitor_container()
         self._input = ProcessInput(started)
 

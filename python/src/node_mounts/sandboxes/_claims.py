@@ -5,6 +5,7 @@ import os
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from typing import Any
 from weakref import WeakSet
@@ -13,25 +14,24 @@ from k8s_agent_sandbox.claim_adoption import validate_claim_name
 from k8s_agent_sandbox.exceptions import SandboxNotFoundError
 from k8s_agent_sandbox.pod_metadata import validate_labels
 
-from .._api import CLAIMS, RETRY_TIMEOUT, unless_not_found
-from .._bindings import Binding
+from .._api import BINDINGS, NOT_ASLEEP, RETRY_TIMEOUT
 from .._errors import NodeMountsError, invalid_argument, warn_nothing_deleted
 from .._input import Duration, deadline_after, whole_seconds
 from .._mounts import Mount, check_mounts, with_object_names
 from .._object_names import Names, is_claim_of_workspace
 from .._operations import Operations
-from .._types import Checkpoint, Json
-from ._failures import with_reasons
-from ._lease import has_expired
-from ._opening import Check, Opening
-from ._owners import bindings_of, check_user
-from ._placement import Placement
-from ._request import CREATOR_LABEL, IfExists, Request, claim_spec, idle_timeout_of
+from .._scope import find_access
+from .._types import Checkpoint
+from .._workspaces import owner_fields
+from ._pause import pause
+from ._record import CREATOR_ANNOTATION, STARTER_ANNOTATION, Record
+from ._request import IfAwake, Request, pod_options
 from ._rewind import Rewind
 from ._root import check_root
 from ._runtime import Runtime
 from ._sdk import result_of
 from ._session import Session
+from ._start import Start, until_started
 from ._token import load_key
 
 TOKEN_KEY_VARIABLE = "NODE_MOUNTS_TOKEN_KEY"
@@ -64,7 +64,6 @@ class Claims:
         self._lifetime = whole_seconds(lifetime, "shutdown_after_seconds")
         self._idle_timeout = idle_timeout
         self._id = secrets.token_hex(8)
-        self._placement = Placement()
         self._named: set[tuple[str, str]] = set()  # the namespaces and names of the calls with a claim_name
         # The SDK keeps the sandboxes that it tracks. These end by falling asleep.
         self._untracked: WeakSet[Any] = WeakSet()
@@ -96,50 +95,62 @@ class Claims:
         if shutdown_after_seconds is not None:
             lifetime = whole_seconds(shutdown_after_seconds, "shutdown_after_seconds")
         idle_timeout = self._idle_timeout if idle_timeout is None else idle_timeout
+        trace = self._sdk.tracing_manager and self._sdk.tracing_manager.get_trace_context_json()
         request = Request(
             namespace=namespace or self.namespace,
             user=names.user,
-            spec=claim_spec(warmpool, lifetime, **options),
+            pod=pod_options(warmpool, **options),
             name=claim_name or "",
-            if_exists=IfExists.ADOPT if adopt_existing else IfExists.FAIL,
+            if_awake=IfAwake.ADD if adopt_existing else IfAwake.FAIL,
             labels=dict(labels or {}),
+            annotations={"opentelemetry.io/trace-context": trace} if trace else {},
             mounts=[with_object_names(mount, names) for mount in by_target.values()],
             workdir=workdir,
             lifetime=lifetime,
             idle_timeout=None if idle_timeout is None else whole_seconds(idle_timeout, "idle_timeout"),
             ready_timeout=timeout,
             may_replace=may_replace,
-            creator=self._id,
         )
-        session = await self._run(request.completed(names), timeout, self._check)
+        [session] = await self._start([request.completed(names)], timeout)
         if claim_name:
             self._named.add((request.namespace, claim_name))
         return self._sandbox_for(session)
 
-    async def _run(self, request: Request, timeout: float, check: Check) -> Session:
-        return await self._opening(request, timeout).run(check)
-
-    def _opening(self, request: Request, timeout: float) -> Opening:
-        return Opening(self._sdk, self._call, self._placement, request, timeout)
-
-    async def _check(self, session: Session) -> None:
-        runtime = self.new_runtime(session)
+    async def _start(self, requests: Sequence[Request], timeout: float) -> list[Session]:
+        """Writes all requests before it waits, so that the sandboxes start concurrently. If one fails, all do."""
+        starts = [Start(self._call(timeout), request, self._id, self._find_used) for request in requests]
+        sessions: list[Session] = []
+        are_running = False
         try:
-            await check_root(runtime)
-        finally:
-            await runtime.close()
-        request = session.request
-        if not request.new_workspace:
-            await session.withdraw_other_secrets(request.ready_timeout)
-        if request.idle_timeout:
-            await session.allow_waking(request.ready_timeout)
+            for start in starts:
+                await start.write()
+            for start, request in zip(starts, requests, strict=True):
+                sessions.append(Session(self._call, await start.run(), request, start.access, self._id))
+            are_running = True
+            for session in sessions:
+                async with aclosing(self.new_runtime(session)) as runtime:
+                    await check_root(runtime)
+        except BaseException as error:
+            for start in starts:
+                await start.withdraw(error, is_unusable=are_running)
+            raise
+        return sessions
+
+    async def _find_used(self, record: Record, targets: Sequence[str]) -> str | None:
+        """Returns one of these mounts that a process may use. A command in the workdir can open any at any time."""
+        session = await self._session_for(record, None, RETRY_TIMEOUT)
+        async with aclosing(self.new_runtime(session)) as runtime:
+            for directory in (*targets, session.workdir() or ""):
+                async with pause(runtime, directory, False, RETRY_TIMEOUT) as (_, running):
+                    if running:
+                        return directory if directory in targets else targets[0]
+        return None
 
     def new_runtime(self, session: Session) -> Runtime:
         return Runtime(self._sdk, session, self.token_key)
 
     def _sandbox_for(self, session: Session) -> Any:
-        """Like the SDK, it returns the object that it tracks for the same claim, if there is one."""
-        session.reopen = self._run
+        """Like the SDK, it returns the object that it tracks for the same sandbox, if there is one."""
         tracked = self._sdk._active_connection_sandboxes
         key = session.claim.namespace, session.claim.name
         sandbox = tracked.pop(key, None)
@@ -159,26 +170,29 @@ class Claims:
         else:
             tracked[key] = sandbox
             # The SDK ends all other claims by name when the process exits, even if that name is now another caller's.
-            if key in self._named or is_claim_of_workspace(key[1]) or not self._is_own(session.lease.object):
+            if key in self._named or is_claim_of_workspace(key[1]) or not self._has(session.record, CREATOR_ANNOTATION):
                 self._sdk._explicit_claims.add(key)
         return sandbox
 
-    def _is_own(self, claim: Json) -> bool:
-        """Reports whether this client may end a claim without being asked to."""
-        return claim["metadata"].get("labels", {}).get(CREATOR_LABEL) == self._id and not idle_timeout_of(claim)
+    def _has(self, record: Record, annotation: str) -> bool:
+        """Reports whether an annotation names a call of this client."""
+        return record.annotations.get(annotation, "").startswith(self._id)
 
     async def end_own(self, *, including_named: bool) -> None:
-        """Ends the sandboxes whose present claims this client has created, unless they have an idle timeout."""
+        """Ends the Pods that this client has asked for, unless their sandboxes have an idle timeout."""
         for key, sandbox in list(self._sdk._active_connection_sandboxes.items()):
             if key in self._named and not including_named:
                 continue
-            session: Session = sandbox._session
             try:
-                if self._is_own(await session.running_claim(END_TIMEOUT) or session.lease.object):
-                    await self.terminate(sandbox, END_TIMEOUT, only_own_workspaces=True)
+                record = await sandbox._session.find(END_TIMEOUT) or sandbox._session.record
+                if "idleTimeoutSeconds" in record.spec or not self._has(record, STARTER_ANNOTATION):
+                    continue
+                if self._has(record, CREATOR_ANNOTATION) or "cannotSleep" in record.state:
+                    await self.terminate(sandbox, END_TIMEOUT, "PurgeCreated")
+                elif not await sandbox._session.is_suspended(END_TIMEOUT):  # its creator may wake it again
+                    await sandbox._session.suspend(END_TIMEOUT)
             except NodeMountsError as error:
-                if error.reason not in ("WorkspaceNotFound", "PolicyDenied"):  # the name is another conversation's
-                    _log_failure(session.claim.namespace, session.claim.name, error)
+                _log_failure(key[0], key[1], error)
 
     async def close(self) -> None:
         """Closes the connections that the SDK does not know."""
@@ -189,47 +203,29 @@ class Claims:
         self, name: str, namespace: str | None, user: str | None, timeout: float, warmpool: str | None = None
     ) -> Any:
         """Returns a sandbox that exists, with the user, the mounts and the idle timeout that it has."""
-        namespace = namespace or self.namespace
-        session = None
-        with unless_not_found():
-            session = await self._find(name, namespace, self._user if user is None else user, timeout)
-        if session is None or has_expired(session.lease.object):  # the SDK's adapters then create another one
-            remedy = "If its sandbox sleeps, call create_sandbox() with the same mounts."
-            raise SandboxNotFoundError(f"The SandboxClaim {namespace}/{name} does not exist, or has expired. {remedy}")
-        if warmpool not in (None, session.request.spec["warmPoolRef"]["name"]):
-            raise invalid_argument("warmpool_name", f"the SandboxClaim {name} is from another pool than {warmpool}")
-        if not session.sandbox_name:
-            with with_reasons():
-                await result_of(self._sdk.k8s_helper.resolve_sandbox_name(name, namespace, timeout))
-        await session.attach(timeout)
-        if is_claim_of_workspace(name) and not session.entries:  # its name and its labels may be forged
-            raise SandboxNotFoundError(f"The SandboxClaim {namespace}/{name} has none of this user's mounts.")
-        if self._mounts and not session.entries:  # its creator has died before it could mount
-            await session.mount(self._mounts, timeout)
-        if session.request.idle_timeout:
-            await session.allow_waking(timeout)
-        await session.allow_secrets(timeout)  # another kind of client may have mounted them
-        await session.confirm(timeout)
-        return self._sandbox_for(session)
+        call, namespace = self._call(timeout), namespace or self.namespace
+        record = await Record.find(call.api, namespace, name)
+        if record and record.phase == "Starting":
+            record = await until_started(call, record)
+        if not (record and record.spec) or record.phase == "Ending":  # the SDK's adapters then create another one
+            raise SandboxNotFoundError(f"The sandbox {namespace}/{name} does not exist, or has ended.")
+        if warmpool not in (None, record.spec["pool"]):
+            raise invalid_argument("warmpool_name", f"the sandbox {name} is from another pool than {warmpool}")
+        return self._sandbox_for(await self._session_for(record, self._user if user is None else user, timeout))
 
-    async def _find(
-        self, name: str, namespace: str, user: str | None, timeout: float, *, of_any_user: bool = False
-    ) -> Session:
-        """Raises PolicyDenied if the claim is another user's. The default user is that of its mounts."""
-        api = self._call(timeout).api
-        claim = await api.get(CLAIMS, namespace, name)
-        bindings = await bindings_of(api, claim)
-        if user is None:
-            user = min(_users_of(bindings), default=None)
-        if not of_any_user:
-            check_user(claim, bindings, self._policy, user)
-        return Session(self._call, claim, Request.like(claim, user, self._lifetime, self._id))
+    async def _session_for(self, record: Record, user: str | None, timeout: float) -> Session:
+        """Raises PolicyDenied if the sandbox is another user's. The default user is its own."""
+        user = Names.of(record.object["spec"]).user if user is None else user
+        access = await find_access(self._call(timeout).api, self._policy, user)
+        record.check_owner(access)
+        request = Request(namespace=record.claim.namespace, user=user, pod={}, lifetime=self._lifetime)
+        return Session(self._call, record, request, access, self._id)
 
-    async def terminate(self, sandbox: Any, timeout: float, *, only_own_workspaces: bool = False) -> None:
-        """The SDK's method deletes the claim by its name, which may have become another sandbox's."""
+    async def terminate(self, sandbox: Any, timeout: float, purge: str = "PurgeTemporary") -> bool:
+        """Reports whether the sandbox has still existed. The SDK's method would delete only a claim, by its name."""
         session: Session = sandbox._session
+        record = await session.request_end(purge, timeout)
         if sandbox.claim_name:
-            await session.delete_claim(timeout, only_own_workspaces=only_own_workspaces)
             self._sdk._untrack(self._sdk._active_connection_sandboxes, sandbox)
             key = session.claim.namespace, session.claim.name
             if key not in self._sdk._active_connection_sandboxes:
@@ -237,11 +233,29 @@ class Claims:
                 self._sdk._explicit_claims.discard(key)
             sandbox.claim_name = None
         await result_of(sandbox.close_connection())
-        await session.finish(timeout)
+        await session.until_ended(record, timeout)
+        return record is not None
 
-    async def names(self, namespace: str | None, labels: str | None, user: str | None) -> list[str]:
-        claims = await self._call(RETRY_TIMEOUT).users.claims(self._user if user is None else user, namespace, labels)
-        return [claim["metadata"]["name"] for claim in claims]
+    async def find(self, namespace: str | None, labels: str | None, user: str | None, asleep: bool) -> list[Record]:
+        """Returns this policy's sandboxes that match a label selector and belong to the user, if there is one."""
+        user = self._user if user is None else user
+        selector = ",".join(filter(None, (labels, None if asleep else NOT_ASLEEP)))
+        api, fields = self._call(RETRY_TIMEOUT).api, owner_fields(user, None)
+        records = map(Record, await api.select(BINDINGS, namespace or self.namespace, fields, selector))
+        alive = [r for r in records if r.is_awake or (asleep and r.phase != "Ending" and r.state.get("hasRun"))]
+        owners = [(r, Names.of(r.object["spec"])) for r in alive if r.is_sandbox]
+        return [r for r, owner in owners if owner.policy == self._policy and user in (None, owner.user)]
+
+    async def delete_selected(self, labels: str, namespace: str | None, user: str | None, timeout: float) -> list[str]:
+        if not isinstance(labels, str) or not labels.strip():  # an unset variable must not select all sandboxes
+            raise invalid_argument("label_selector", "the selector is empty", remedy='Pass one such as "run=7".')
+        deadline = deadline_after(timeout)
+        found = await self.find(namespace, labels, user, True)
+        sessions = [await self._session_for(record, None, timeout) for record in found]
+        ending = [await session.request_end("PurgeTemporary", timeout) for session in sessions]
+        for session, record in zip(sessions, ending, strict=True):
+            await session.until_ended(record, deadline - time.monotonic())
+        return [record.name for record in found]
 
     async def delete(self, name: str, namespace: str | None, user: str | None) -> bool:
         namespace = namespace or self.namespace
@@ -251,27 +265,22 @@ class Claims:
         except NodeMountsError as error:
             _log_failure(namespace, name, error)
             return False
-        remedy = "Check the name and namespace=. A sandbox that sleeps has no claim, and keeps its workspaces."
-        warn_nothing_deleted(f"the SandboxClaim {namespace}/{name} does not exist", remedy)
+        warn_nothing_deleted(f"the sandbox {namespace}/{name} does not exist", "Check the name and namespace=.")
         return False
 
     async def _delete(self, name: str, namespace: str, user: str | None) -> bool:
         """Returns False if there is no such sandbox."""
         tracked = self._sdk._active_connection_sandboxes.get((namespace, name))
         if tracked and user in (None, tracked._session.user):
-            session: Session = tracked._session
-            exists = session.can_wake or await session.lease.read(self._call(END_TIMEOUT).api) is not None
-            await self.terminate(tracked, END_TIMEOUT)
-            if exists:
+            if await self.terminate(tracked, END_TIMEOUT):
                 return True
-            user = session.user  # a later claim of that name may be another user's
-        user = self._user if user is None else user
-        with unless_not_found():
-            session = await self._find(name, namespace, user, END_TIMEOUT, of_any_user=user is None)
-            await session.delete_claim(END_TIMEOUT)
-            await session.finish(END_TIMEOUT)
-            return True
-        return False
+            user = tracked._session.user  # a later sandbox of that name may be another user's
+        record = await Record.find(self._call(END_TIMEOUT).api, namespace, name)
+        if not (record and record.spec):
+            return False
+        session = await self._session_for(record, self._user if user is None else user, END_TIMEOUT)
+        await session.until_ended(await session.request_end("PurgeTemporary", END_TIMEOUT), END_TIMEOUT)
+        return True
 
     def rewind(self, runtime: Runtime, stop_processes: bool, timeout: float) -> Rewind:
         return Rewind(runtime, self._call, stop_processes, timeout)
@@ -283,22 +292,13 @@ class Claims:
         origin: Session = sandbox._session
         async with origin.in_use():
             mounts = await origin.forked_mounts(checkpoint, timeout)
-        request = replace(origin.request, mounts=mounts, workdir=origin.workdir(), lifetime=self._lifetime)
+        request = replace(origin.request_for_fork(mounts, origin.workdir()), lifetime=self._lifetime)
         forks = await self.open_forks(origin, request, count or 1, deadline)
         return forks[0] if count is None else forks
 
     async def open_forks(self, origin: Session, request: Request, count: int, deadline: float) -> list[Any]:
-        """Requests all claims and mounts before it waits, so that the forks start concurrently."""
-        request = replace(request, name="", if_exists=IfExists.FAIL, new_workspace=None, labels={})
-        openings = [self._opening(request.completed(origin.names), deadline - time.monotonic()) for _ in range(count)]
-        try:
-            begun = [(opening, await opening.begin()) for opening in openings]
-            sessions = [await opening.run(self._check, session) for opening, session in begun]
-        except BaseException as error:
-            for opening in openings:
-                await opening.release(error)
-            raise
-        return [self._sandbox_for(session) for session in sessions]
+        requests = [request.completed(origin.names) for _ in range(count)]
+        return [self._sandbox_for(session) for session in await self._start(requests, deadline - time.monotonic())]
 
 
 def _log_failure(namespace: str, name: str, error: NodeMountsError) -> None:
@@ -311,7 +311,3 @@ def _checked(mounts: Sequence[Mount]) -> tuple[Mount, ...]:
     if mounts:
         check_mounts(mounts)
     return tuple(mounts)
-
-
-def _users_of(bindings: Sequence[Binding]) -> set[str]:
-    return {binding.object["spec"]["user"] for binding in bindings if "user" in binding.object["spec"]}

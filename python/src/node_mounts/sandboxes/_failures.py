@@ -2,35 +2,26 @@
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from http.client import responses
-from typing import Any
 
 import grpc
 from k8s_agent_sandbox import exceptions as sdk
 
-from .._api import Api, response_error
-from .._bindings import Entries
+from .._api import response_error
 from .._errors import (
     ApiError,
     CommandTimeoutError,
     NodeMountsError,
-    api_error,
     mount_error,
-    timeout_error,
-    warn,
 )
-from .._pods import POLL_INTERVAL, Problem, is_node_not_ready, pod_problem, raise_problem, recent_loss
+from .._pods import POLL_INTERVAL, Problem, is_node_not_ready, pod_problem, recent_loss
 from .._reasons import REMEDIES
-from .._scope import get_claim
-from .._types import Claim, Json
+from .._types import Json
 from ._container import instance_of, sandboxd_status
-from ._request import is_copy
-from ._sdk import result_of
 from ._session import Session
 
 # How long an interrupted command waits for kubelet to report the cause.
@@ -41,26 +32,11 @@ KILLED, TERMINATED = 137, 143
 log = logging.getLogger("node_mounts")
 
 
-# These two are also instances of the class that the SDK raises, which its adapters may catch.
-class _PoolNotFoundError(ApiError, sdk.SandboxWarmPoolNotFoundError):
-    pass
-
-
-class _TemplateNotFoundError(ApiError, sdk.SandboxTemplateNotFoundError):
-    pass
-
-
 @contextmanager
 def with_reasons() -> Iterator[None]:
     """Translates the exceptions of a call of the SDK."""
     try:
         yield
-    except sdk.SandboxWarmPoolNotFoundError as error:
-        raise _PoolNotFoundError("PoolNotFound", str(error), REMEDIES["PoolNotFound"]) from None
-    except sdk.SandboxTemplateNotFoundError as error:
-        raise _TemplateNotFoundError("PoolNotFound", str(error), REMEDIES["PoolNotFound"]) from None
-    except sdk.SandboxClaimFailedError as error:
-        raise mount_error("PodFailed", str(error)) from error
     except sdk.SandboxRequestError as error:
         _name_refusal(error)
         raise
@@ -76,42 +52,12 @@ def _name_refusal(error: sdk.SandboxRequestError) -> None:
         error.args = (f"{error.status_code} {responses[error.status_code]}: {error.response.url}",)
 
 
-async def until_ready(helper: Any, api: Api, claim: Json) -> None:
-    """Runs the SDK's wait for a claim in short steps, and looks for a problem of its Pod between them."""
-    name, namespace, uid = (claim["metadata"][key] for key in ("name", "namespace", "uid"))
-    reference = Claim(name, namespace, uid)
-    logged: Problem | None = None
-    while True:
-        seconds = max(1, min(2 * POLL_INTERVAL, math.ceil(api.deadline - time.monotonic())))
-        arguments = name, namespace, seconds, claim["metadata"]["resourceVersion"]
-        with with_reasons(), suppress(TimeoutError):
-            try:
-                await result_of(helper.wait_for_claim_ready(*arguments, expected_uid=uid, initial_claim=claim))
-            except sdk.SandboxClaimFailedError:
-                await raise_problem(api, reference, is_overdue=False)
-                raise
-            except (sdk.SandboxMetadataError, sdk.SandboxNotFoundError) as error:
-                # Calls that share a claim time out together, and the first one releases it.
-                if logged and time.monotonic() >= api.deadline:
-                    raise logged.error(name) from error
-                raise api_error("NotFound", str(error), "Another client has ended it. Repeat the call.") from error
-            return
-        is_overdue = time.monotonic() >= api.deadline
-        problem = await raise_problem(api, reference, is_overdue=is_overdue)
-        if is_overdue:
-            raise timeout_error("PodNotReady", f"the SandboxClaim {name} is not ready")
-        if problem and problem != logged:
-            log.log(logging.INFO if problem.is_usual else logging.WARNING, "The sandbox %s waits: %s", name, problem)
-            logged = problem
-        claim = await get_claim(api, reference)
-
-
 async def raise_if_pod_fails(session: Session, deadline: float) -> None:
     """Raises why a command cannot reach its Pod, if that lasts or the time is up."""
     pod = await session.read_pod(deadline - time.monotonic())
     if not pod or not (problem := pod_problem(pod)):
         return
-    will_be_replaced = session.can_wake and pod["status"]["phase"] in ("Failed", "Succeeded")
+    will_be_replaced = session.request.idle_timeout and pod["status"]["phase"] in ("Failed", "Succeeded")
     if (problem.is_lasting and not will_be_replaced) or time.monotonic() >= deadline:
         raise problem.error(pod["metadata"]["name"])
 
@@ -183,14 +129,6 @@ def has_lost_container(pod: Json, pod_before: Json, since: datetime) -> bool:
     changes = [state.get("finishedAt") or state.get("startedAt") for state in states]
     has_changed = any(datetime.fromisoformat(change) > since for change in changes if change)
     return has_changed or pod["status"]["phase"] in ("Failed", "Succeeded")
-
-
-def warn_of_lost_copies(entries: Entries) -> None:
-    for target, entry in entries.items():
-        if is_copy(entry) and "workspace" not in entry:
-            problem = mount_error("ChangesLost", "the Pod was replaced, and this copy has ended with it", target)
-            problem.remedy = "Repeat the work. Only a Workspace outlives its Pod."
-            warn(problem)
 
 
 async def check_exit(session: Session, pod_uid: str, exit_code: int | None) -> None:

@@ -32,13 +32,13 @@ from ._failures import (
     raise_if_lost,
     raise_if_pod_fails,
     warn_if_killed,
-    warn_of_lost_copies,
     with_reasons,
 )
 from ._file_errors import check_length, permission_error, with_file_errors
 from ._paths import FILES_ENDPOINT, OPERATION_VARIABLE, FilesCall, check_path
 from ._process_input import communicate
 from ._report import REPORT_MARGIN, apply_report, monitor_environment
+from ._request import warn_of_lost_copies
 from ._script import command_variables
 from ._sdk import ports_of, result_of
 from ._session import Session
@@ -109,10 +109,11 @@ class Runtime:
         self._is_closed = True
         await result_of(self.connector.close())
 
+    aclose = close
+
     async def resume(self, timeout: float) -> None:
         self._check_usable()
-        await self.session.notice_sleep(timeout)
-        await self.session.wake(timeout)
+        await self.session.resume(timeout)
         await self.prepare(timeout)
 
     async def run(
@@ -314,26 +315,22 @@ class Runtime:
 
     async def _raise_if_futile(self, cause: _NotStartedError, deadline: float) -> None:
         """Raises the reason of a mount that has failed or, after the deadline, of what the command waits for."""
-        bindings = await self.session.load(deadline - time.monotonic())
+        record = await self.session.load(deadline - time.monotonic())
         self.session.check_required()
-        for binding in bindings:
-            for status in binding.with_state("Failed"):
-                if status["target"] in self.session.required and not binding.is_in_place(status["target"]):
-                    raise mount_error(status["reason"], status.get("message", ""), status["target"]) from cause
+        for status in record.with_state("Failed"):
+            if status["target"] in self.session.required and not record.is_in_place(status["target"]):
+                raise mount_error(status["reason"], status.get("message", ""), status["target"]) from cause
         if cause.reason == "RuntimeUnreachable":
             await raise_if_pod_fails(self.session, deadline)
         if time.monotonic() < deadline:
             return
-        for binding in bindings:
-            for status in binding.with_state("Pending"):
-                raise timeout_error(status["reason"], status.get("message", str(cause)), status["target"]) from cause
+        for status in record.with_state("Pending"):
+            raise timeout_error(status["reason"], status.get("message", str(cause)), status["target"]) from cause
         raise timeout_error(cause.reason, str(cause)) from cause
 
     async def _connect(self, timeout: float) -> None:
         """Gives the connector the token of the claim's Pod, which an eviction or a wake can replace."""
         claim = self.session.claim
-        if not self.session.required <= self.session.entries.keys():
-            await self.session.load(timeout)  # a mount that was missing may be back, and the next wake needs it
         pod = await self.session.read_pod(timeout)
         if not pod:
             raise _NotStartedError("the sandbox has no Pod")
@@ -364,8 +361,7 @@ class Runtime:
         return sdk._plain_class(claim.name, sandbox_name, claim.namespace, config, k8s_helper=sdk.k8s_helper).connector
 
     async def _warn_of_losses(self, timeout: float) -> None:
-        for binding in await self.session.load(timeout):
-            warn_of_problems(binding.object)
+        warn_of_problems((await self.session.load(timeout)).object)
         warn_of_lost_copies(self.session.entries)
 
     def _executor(self) -> Any:

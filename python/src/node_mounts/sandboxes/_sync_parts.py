@@ -48,7 +48,7 @@ class Connector:
     def send_request(self, method: str, endpoint: str, *args: Any, **options: Any) -> Any:
         response = run_blocking(self._runtime.send_request(method, endpoint, *args, **options))
         if options.get("stream"):  # the download continues until the SDK closes the response
-            release, close = self._runtime.session.lease.hold(), response.close
+            release, close = self._runtime.session.hold(), response.close
 
             def release_and_close() -> None:
                 release()
@@ -113,7 +113,7 @@ class _Process(ProcessHandle):
     def __init__(self, started: ProcessHandle, commands: "Commands") -> None:
         vars(self).update(vars(started))
         self._commands = commands  # which keeps the connection open
-        self._release = weakref.finalize(self, commands._runtime.session.lease.hold())
+        self._release = weakref.finalize(self, commands._runtime.session.hold())
         self._monitor = commands._runtime.monitor_container()
         self._input = ProcessInput(started)
 

@@ -17,7 +17,7 @@ from ._request import Request, is_copy
 from ._runtime import Runtime, command_flags
 from ._session import Session
 
-# How long the fork's claim outlasts the call's timeout if the caller dies, in seconds.
+# How long the fork outlasts the call's timeout if the caller dies, in seconds.
 LIFETIME_MARGIN = 60
 
 # Plumbing needs no author, and moves no branch. The fork has no credentials with which Git LFS could download.
@@ -118,9 +118,10 @@ async def _request_for_fork(origin: Session, target: str | None, remaining: Call
             start = await origin.checkpoint(None, mount.target, remaining())
             mount = Workspace(mount.target, fork=start, allow_exec=entry.get("allowExec"), owner=entry.get("owner"))
         mounts.append(mount)
-    spec = {key: value for key, value in origin.request.spec.items() if key != "env"}
+    request = origin.request_for_fork(mounts, target)
+    pod = {key: value for key, value in request.pod.items() if key != "env"}
     lifetime = max(0, math.ceil(remaining())) + LIFETIME_MARGIN
-    return replace(origin.request, spec=spec, mounts=mounts, workdir=target, lifetime=lifetime, idle_timeout=None)
+    return replace(request, pod=pod, lifetime=lifetime, idle_timeout=None)
 
 
 def _needed(mounts: Sequence[Mount], target: str) -> list[Mount]:

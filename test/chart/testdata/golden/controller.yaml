@@ -468,7 +468,7 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get, list, watch, create]
-  # Admission requires this to write a Workspace in the name of a MountBinding's author or service.
+  # Admission requires this to write a Workspace or a sandbox in the name of a MountBinding's author or service.
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [provision]
@@ -481,6 +481,10 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get, list, watch]
+  # To start no sandbox on a node that is being drained.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list, watch]
   # To recheck the rights of authors.
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
@@ -671,9 +675,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch, update]
+  # Admission confines patch and delete to sandboxes.
   - apiGroups: [mounts.datalayer.io]
     resources: [mountbindings]
-    verbs: [get, list, watch]
+    verbs: [get, list, watch, patch, delete]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountbindings/status]
     verbs: [update]
@@ -683,7 +688,11 @@ rules:
     verbs: [get, list, watch]
   - apiGroups: [extensions.agents.x-k8s.io]
     resources: [sandboxclaims]
-    verbs: [get, list, watch]
+    verbs: [get, list, watch, create, delete]
+  # To find the warm Pods that are current.
+  - apiGroups: [extensions.agents.x-k8s.io]
+    resources: [sandboxwarmpools, sandboxtemplates]
+    verbs: [list, watch]
 --- # Role datalayer-node-mounts-controller: as in controller.yaml, except:
 #      helm.sh/chart: node-mounts-0.1.0
 #      mounts.datalayer.io/release-namespace: datalayer-system
@@ -1712,11 +1721,13 @@ spec:
         operations: [CREATE, UPDATE, DELETE]
         resources: [mountbindings, mountsnapshots, workspaces, mountexports]
   matchConditions:
-    # The controller writes Workspaces for the templates in MountBindings, which this policy has checked. Like delegate,
-    # its verb counts only from a ClusterRoleBinding.
-    - name: is-not-from-a-template
+    # The controller writes Workspaces for the templates in MountBindings, and labels and deletes sandboxes. This policy has
+    # checked those MountBindings. Like delegate, its verb counts only from a ClusterRoleBinding.
+    - name: is-not-from-the-controller
       expression: >-
-        request.resource.resource != "workspaces" || !request.userInfo.username.startsWith("system:serviceaccount:") ||
+        (request.resource.resource != "workspaces" && !(oldObject != null && has(dyn(oldObject).spec.sandbox) &&
+        (object == null || dyn(object).spec == dyn(oldObject).spec))) ||
+        !request.userInfo.username.startsWith("system:serviceaccount:") ||
         !authorizer.group("mounts.datalayer.io").resource("mountpolicies").check("provision").allowed()
     # With this dry run, which stores nothing, a client asks whether the policy "no-store" applies. The API server reports
     # only one policy's refusal.
@@ -1814,6 +1825,17 @@ spec:
     - name: mayDeleteWorkspaces
       expression: >-
         authorizer.group("mounts.datalayer.io").resource("workspaces").namespace(request.namespace).check("delete").allowed()
+    - name: isSandbox
+      expression: has(variables.spec.sandbox)
+    - name: writesSandbox
+      expression: variables.writesSpec && variables.isSandbox && (variables.creates || variables.spec.sandbox != variables.oldSpec.sandbox)
+    - name: mayClaim
+      expression: >-
+        authorizer.group("extensions.agents.x-k8s.io").resource("sandboxclaims").namespace(request.namespace).check("create").allowed()
+    - name: isAsleep
+      expression: request.resource.resource == "mountbindings" && object.metadata.?labels[?"mounts.datalayer.io/asleep"].hasValue()
+    - name: wasAsleep
+      expression: oldObject.metadata.?labels[?"mounts.datalayer.io/asleep"].hasValue()
     # The garbage collector and the namespace controller, with or without --use-service-account-credentials.
     - name: isKubernetes
       expression: >-
@@ -1863,10 +1885,35 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
-    - expression: "!variables.writesSpec || !variables.namesPods || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
+    - expression: "!variables.writesSpec || !variables.namesPods || variables.mayDelegate || ((variables.pod != '' || variables.isSandbox) && variables.mayExec)"
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+    # A sandbox must allow nothing that the requester could not do with a claim and a Workspace.
+    - expression: "!variables.writesSandbox || variables.mayClaim"
+      reason: Forbidden
+      message: "a sandbox needs the verb create on sandboxclaims in this namespace: ask an administrator for it"
+    - expression: >-
+        !variables.writesSandbox || !has(variables.spec.sandbox.end) ||
+        !variables.spec.?mounts.orValue([]).exists(m, has(m.workspace)) || variables.mayDeleteWorkspaces
+      reason: Forbidden
+      message: "spec.sandbox.end purges temporary workspaces, and so needs the verb delete on workspaces: ask an administrator for it"
+    - expression: >-
+        !variables.creates || request.resource.resource != "mountbindings" || variables.isSandbox ||
+        !object.metadata.name.matches("^workspace-[0-9a-f]{32}$")
+      reason: Forbidden
+      message: "this name is reserved for the sandbox of a workspace: choose another name"
+    # No controller watches an object with this label, so it would escape all limits. A backup tool restores it.
+    - expression: >-
+        request.operation == "DELETE" || !variables.isAsleep ||
+        (variables.isSandbox && (variables.creates ? variables.mayDelegate : variables.wasAsleep))
+      reason: Forbidden
+      message: "only the controller sets the label mounts.datalayer.io/asleep: to suspend a sandbox, remove spec.sandbox.awakeUntil"
+    - expression: >-
+        request.operation != "UPDATE" || !variables.isAsleep ||
+        ["wakeRequest", "end"].all(f, variables.spec.sandbox[?f] == variables.oldSpec.sandbox[?f])
+      reason: Forbidden
+      message: "the controller does not see a sleeping sandbox: remove the label mounts.datalayer.io/asleep in the same write, or use `node-mounts sandbox`"
     - expression: >-
         !variables.writesSpec || variables.writtenNames.all(name, !name.startsWith("u--") ||
         (has(variables.spec.user) && !has(variables.spec.author) && name.startsWith(variables.policyPrefix) &&
@@ -1938,7 +1985,7 @@ spec:
       message: "the Secret of a bridge must be owned by one Pod that you may exec into: use `node-mounts share --pod` with your own Pod"
 ---
 # Source: node-mounts/templates/admission-controllers.yaml
-# Confines the controller's rights to write Secrets and Workspaces, and to create MountPolicies.
+# Confines the controller's rights to write Secrets, Workspaces, sandboxes and claims, and to create MountPolicies.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1966,6 +2013,14 @@ spec:
         resources: [mountpolicies]
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
+        operations: [UPDATE, DELETE]
+        resources: [mountbindings]
+      - apiGroups: [extensions.agents.x-k8s.io]
+        apiVersions: ["*"]
+        operations: [CREATE, DELETE]
+        resources: [sandboxclaims]
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
         resources: [workspaces]
       - apiGroups: [""]
@@ -1985,14 +2040,27 @@ spec:
     - expression: request.kind.kind != "MountPolicy" || request.name == "default"
       reason: Forbidden
       message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
-    # None of its writes can lose a file. With an owner reference, the garbage collector would delete the Workspace.
     - expression: >-
-        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
+        request.kind.kind != "MountBinding" || (has(dyn(oldObject).spec.sandbox) &&
+        (request.operation == "DELETE" || (dyn(object).spec == dyn(oldObject).spec && variables.new.?finalizers == variables.old.?finalizers)))
+      reason: Forbidden
+      message: "the controller of node-mounts may only label or delete a MountBinding that is a sandbox: this request needs another account"
+    - expression: >-
+        request.kind.kind != "SandboxClaim" ||
+        (request.operation == "CREATE" ? variables.new : variables.old).?ownerReferences.orValue([]).exists(o, o.kind == "MountBinding")
+      reason: Forbidden
+      message: "the controller of node-mounts may create and delete only the SandboxClaims that a MountBinding owns: this request needs another account"
+    # Its writes can lose only the files of a temporary workspace. A takeover keeps the changes of a node that returns.
+    # With an owner reference, the garbage collector would delete the Workspace.
+    - expression: >-
+        request.kind.kind != "Workspace" || (request.operation == "DELETE" ?
+        dyn(oldObject).?status.?abandoned.orValue(false) || dyn(oldObject).spec.?temporary.orValue(false) ||
+        (has(dyn(oldObject).spec.fork) && !dyn(oldObject).spec.fork.?persistent.orValue(false)) :
         ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
         variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+        ["acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
       reason: Forbidden
-      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
+      message: "the controller of node-mounts may delete only an abandoned or a temporary Workspace, and may change neither the owners, finalizers, purge annotation, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
     - expression: >-
@@ -2285,18 +2353,44 @@ spec:
   matchConstraints:
     namespaceSelector:
       matchExpressions:
-        - key: kubernetes.io/metadata.name
-          operator: In
-          values: ["datalayer-runtimes","elsewhere"]
+      - key: kubernetes.io/metadata.name
+        operator: In
+        values:
+        - datalayer-runtimes
+        - elsewhere
     resourceRules:
-      - apiGroups: [extensions.agents.x-k8s.io]
-        apiVersions: ["*"]
-        operations: [CREATE, UPDATE]
-        resources: [sandboxclaims, sandboxtemplates]
-      - apiGroups: [agents.x-k8s.io]
-        apiVersions: ["*"]
-        operations: [CREATE, UPDATE]
-        resources: [sandboxes]
+    - apiGroups:
+      - extensions.agents.x-k8s.io
+      apiVersions:
+      - '*'
+      operations:
+      - CREATE
+      - UPDATE
+      resources:
+      - sandboxclaims
+      - sandboxtemplates
+    - apiGroups:
+      - agents.x-k8s.io
+      apiVersions:
+      - '*'
+      operations:
+      - CREATE
+      - UPDATE
+      resources:
+      - sandboxes
+    - apiGroups:
+      - mounts.datalayer.io
+      apiVersions:
+      - '*'
+      operations:
+      - CREATE
+      - UPDATE
+      resources:
+      - mountbindings
+  matchConditions:
+    # It copies the labels of a MountBinding, which this policy has checked.
+    - name: is-not-from-the-controller
+      expression: "!(request.userInfo.username == \"system:serviceaccount:datalayer-system:datalayer-node-mounts-controller\")"
   # No variables: a variable that holds an optional makes every validation pass.
   validations:
     - expression: >-
@@ -2304,9 +2398,9 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"])
       reason: Forbidden
       message: "hub.jupyter.org/username of spec.additionalPodMetadata.labels would be copied onto a Pod, and selects whose folders it gets: add the account to the chart's controller.labels, or omit the label"
-    # A template only affects Pods that are created later.
+    # A template or a MountBinding only affects Pods that are created later.
     - expression: >-
-        request.operation == "CREATE" || request.resource.resource == "sandboxtemplates" ||
+        request.operation == "CREATE" || request.resource.resource in ["sandboxtemplates", "mountbindings"] ||
         !dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"].hasValue() || dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"]
       reason: Forbidden
       message: "hub.jupyter.org/username of spec.additionalPodMetadata.labels can be neither changed nor removed: the sandbox would have access to the folders of two users. Create another sandbox"
@@ -2315,12 +2409,23 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"])
       reason: Forbidden
       message: "hub.jupyter.org/username of spec.podTemplate.metadata.labels would be copied onto a Pod, and selects whose folders it gets: add the account to the chart's controller.labels, or omit the label"
-    # A template only affects Pods that are created later.
+    # A template or a MountBinding only affects Pods that are created later.
     - expression: >-
-        request.operation == "CREATE" || request.resource.resource == "sandboxtemplates" ||
+        request.operation == "CREATE" || request.resource.resource in ["sandboxtemplates", "mountbindings"] ||
         !dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"].hasValue() || dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"]
       reason: Forbidden
       message: "hub.jupyter.org/username of spec.podTemplate.metadata.labels can be neither changed nor removed: the sandbox would have access to the folders of two users. Create another sandbox"
+    - expression: >-
+        !dyn(object).?spec.?sandbox.?podLabels[?"hub.jupyter.org/username"].hasValue() || request.userInfo.username in ["system:serviceaccount:hub:hub"] ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?sandbox.?podLabels[?"hub.jupyter.org/username"] == dyn(object).?spec.?sandbox.?podLabels[?"hub.jupyter.org/username"])
+      reason: Forbidden
+      message: "hub.jupyter.org/username of spec.sandbox.podLabels would be copied onto a Pod, and selects whose folders it gets: add the account to the chart's controller.labels, or omit the label"
+    # A template or a MountBinding only affects Pods that are created later.
+    - expression: >-
+        request.operation == "CREATE" || request.resource.resource in ["sandboxtemplates", "mountbindings"] ||
+        !dyn(oldObject).?spec.?sandbox.?podLabels[?"hub.jupyter.org/username"].hasValue() || dyn(oldObject).?spec.?sandbox.?podLabels[?"hub.jupyter.org/username"] == dyn(object).?spec.?sandbox.?podLabels[?"hub.jupyter.org/username"]
+      reason: Forbidden
+      message: "hub.jupyter.org/username of spec.sandbox.podLabels can be neither changed nor removed: the sandbox would have access to the folders of two users. Create another sandbox"
 ---
 # Source: node-mounts/templates/admission-limits.yaml
 # The controllers cache every object. Like the policy for authors, this one covers all namespaces.

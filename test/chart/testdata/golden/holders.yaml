@@ -87,17 +87,7 @@ rules:
 --- # ClusterRole node-mounts-service: as in controller.yaml
 --- # ClusterRole datalayer-node-mounts-default-policy: as in controller.yaml
 --- # ClusterRole datalayer-node-mounts-policy-readers: as in controller.yaml
---- # ClusterRole datalayer-node-mounts-controller-policies: as in controller.yaml, except:
-#    - apiGroups: [mounts.datalayer.io]
-#      resources: [mountpolicies]
-#      verbs: [get, list, watch, create]
-# -  # Admission requires this to write a Workspace in the name of a MountBinding's author or service.
-# -  - apiGroups: [mounts.datalayer.io]
-# -    resources: [mountpolicies]
-# -    verbs: [provision]
-#    - apiGroups: [mounts.datalayer.io]
-#      resources: [mountpolicies/status]
-#      verbs: [update, patch]
+--- # ClusterRole datalayer-node-mounts-controller-policies: as in controller.yaml
 ---
 # Source: node-mounts/templates/holders.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -323,8 +313,10 @@ subjects:
 #      resourceRules:
 #        - apiGroups: [mounts.datalayer.io]
 #          apiVersions: ["*"]
-#          operations: [CREATE]
-#          resources: [mountpolicies]
+# ...
+#          apiVersions: ["*"]
+#          operations: [CREATE, DELETE]
+#          resources: [sandboxclaims]
 # -      - apiGroups: [mounts.datalayer.io]
 # -        apiVersions: ["*"]
 # -        operations: [CREATE, UPDATE, DELETE]
@@ -337,17 +329,20 @@ subjects:
 #      - name: comes-from-the-controller
 #        expression: "request.userInfo.username == \"system:serviceaccount:datalayer-system:datalayer-node-mounts-controller\""
 # ...
-#      - expression: request.kind.kind != "MountPolicy" || request.name == "default"
+#          (request.operation == "CREATE" ? variables.new : variables.old).?ownerReferences.orValue([]).exists(o, o.kind == "MountBinding")
 #        reason: Forbidden
-#        message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
-# -    # None of its writes can lose a file. With an owner reference, the garbage collector would delete the Workspace.
+#        message: "the controller of node-mounts may create and delete only the SandboxClaims that a MountBinding owns: this request needs another account"
+# -    # Its writes can lose only the files of a temporary workspace. A takeover keeps the changes of a node that returns.
+# -    # With an owner reference, the garbage collector would delete the Workspace.
 # -    - expression: >-
-# -        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
+# -        request.kind.kind != "Workspace" || (request.operation == "DELETE" ?
+# -        dyn(oldObject).?status.?abandoned.orValue(false) || dyn(oldObject).spec.?temporary.orValue(false) ||
+# -        (has(dyn(oldObject).spec.fork) && !dyn(oldObject).spec.fork.?persistent.orValue(false)) :
 # -        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
 # -        variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-# -        ["takeover", "acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+# -        ["acceptDamage", "acceptLoss", "discard", "saveRequest", "saveNote", "pins", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
 # -      reason: Forbidden
-# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
+# -      message: "the controller of node-mounts may delete only an abandoned or a temporary Workspace, and may change neither the owners, finalizers, purge annotation, discard, saveRequest, saveNote, pins, rewind nor dropHistory of one: this request needs another account"
 #      # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
 #      # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
 #      - expression: >-

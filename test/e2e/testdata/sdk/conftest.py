@@ -7,7 +7,8 @@ from node_mounts.sandboxes import SandboxClient
 def no_claim_is_left():
     yield
     left = claims()
-    kubectl("delete", "sandboxclaims", "--all")
+    for claim in left:
+        kubectl("delete", "mountbinding,sandboxclaim", claim["metadata"]["name"], "--ignore-not-found")
     assert left == []
 
 

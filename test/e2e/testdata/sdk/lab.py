@@ -5,6 +5,7 @@ import os
 import secrets
 import subprocess
 import time
+from datetime import datetime
 
 from k8s_agent_sandbox import SandboxdInClusterConnectionConfig
 from node_mounts import Secret, Workspace, object_name
@@ -27,12 +28,45 @@ def get(*args):
 
 
 def claims():
-    return get("sandboxclaims")["items"]
+    """Returns the claims, once the controller has deleted those of the sandboxes that a call has stopped."""
+    found = []
+
+    def is_settled():
+        objects = get("sandboxclaims,mountbindings")["items"]
+        found[:] = [o for o in objects if o["kind"] == "SandboxClaim"]
+        stopped = {o["metadata"]["uid"] for o in objects if o["kind"] == "MountBinding" and _is_stopped(o)}
+        return stopped.isdisjoint(owner["uid"] for o in found for owner in o["metadata"].get("ownerReferences", ()))
+
+    until(is_settled)
+    return found
+
+
+def _is_stopped(binding):
+    spec, phase = binding["spec"].get("sandbox", {}), binding["status"].get("sandbox", {}).get("phase")
+    return "end" in spec or "awakeUntil" not in spec or phase in ("Stopping", "Ending")
+
+
+def the_sandbox():
+    """Returns the MountBinding of the only sandbox that is awake."""
+    [claim] = claims()
+    return get("mountbinding", claim["metadata"]["name"])
+
+
+def expiry():
+    return datetime.fromisoformat(the_sandbox()["spec"]["sandbox"]["awakeUntil"])
+
+
+def edit_sandbox(name, **fields):
+    kubectl("patch", "mountbinding", name, "--type=merge", "-p", json.dumps({"spec": {"sandbox": fields}}))
 
 
 def expire(sandbox):
-    expired = {"spec": {"lifecycle": {"shutdownTime": "2020-01-01T00:00:00Z"}}}
-    kubectl("patch", "sandboxclaim", sandbox.claim_name, "--type=merge", "-p", json.dumps(expired))
+    """Acts like the end of the idle timeout or the lifetime, and returns once the controller has seen that."""
+    name = sandbox.claim_name
+    sleeps = "idleTimeoutSeconds" in get("mountbinding", name)["spec"]["sandbox"]
+    edit_sandbox(name, awakeUntil=None if sleeps else "2020-01-01T00:00:00Z")
+    phase = ("get", "mountbinding", name, "--ignore-not-found", "-o", "jsonpath={.status.sandbox.phase}")
+    until(lambda: kubectl(*phase) != "Running")
 
 
 def cold_pool():

@@ -86,16 +86,13 @@ def test_an_empty_pool_needs_a_longer_timeout(sandboxes):
             sandboxes.create_sandbox(pool, sandbox_ready_timeout=1)
 
 
-def test_a_claim_that_is_deleted_before_it_is_ready_has_a_reason(sandboxes, monkeypatch):
-    wait = sandboxes.k8s_helper.wait_for_claim_ready
-
-    def delete_first(name, *arguments, **options):
-        kubectl("delete", "sandboxclaim", name)
-        return wait(name, *arguments, **options)
-
-    monkeypatch.setattr(sandboxes.k8s_helper, "wait_for_claim_ready", delete_first)
-    with changed_pool(lambda spec, _: spec.update(nodeSelector={"absent": "true"})) as pool, fails("NotFound", ""):
-        sandboxes.create_sandbox(pool)
+def test_a_claim_that_is_deleted_before_it_is_ready_has_a_reason(sandboxes):
+    with changed_pool(lambda spec, _: spec.update(nodeSelector={"absent": "true"})) as pool, ThreadPoolExecutor() as threads:
+        call = threads.submit(sandboxes.create_sandbox, pool)
+        until(claims)
+        kubectl("delete", "sandboxclaims", "--all")
+        with fails("PodFailed", "deleted before it was ready"):
+            call.result()
 
 
 def test_a_missing_pool_secret_or_right_is_named(sandboxes, ada):
@@ -106,7 +103,7 @@ def test_a_missing_pool_secret_or_right_is_named(sandboxes, ada):
         sandboxes.create_sandbox(POOL, **ada.call)
     api_client = config.new_client_from_config(os.environ["ADMIN_KUBECONFIG"])
     api_client.set_default_header("Impersonate-User", "stranger")
-    with fails("Forbidden", 'cannot create resource "sandboxclaims".*value services'):
+    with fails("Forbidden", 'cannot get resource "mountbindings"'):
         SandboxClient(**OPTIONS, api_client=api_client).create_sandbox(POOL)
 
 

@@ -290,14 +290,15 @@ async def test_a_fork_that_wakes_during_its_termination_ends(Client, ada, monkey
         parent = await do(client.create_sandbox(POOL))
         fork = await do(parent.fork())
         twin = SandboxClient(**OPTIONS).get_sandbox(fork.claim_name)
-        until_saved = Session.until_saved
+        until_ended = Session.until_ended
 
-        async def wake_meanwhile(session, timeout):
+        async def wake_meanwhile(*arguments):
             monkeypatch.undo()
-            await until_saved(session, timeout)
-            twin.resume()
+            with pytest.raises(NodeMountsError, match="NotFound"):
+                twin.resume()
+            await until_ended(*arguments)
 
-        monkeypatch.setattr(Session, "until_saved", wake_meanwhile)
+        monkeypatch.setattr(Session, "until_ended", wake_meanwhile)
         await do(fork.terminate())
         assert [claim["metadata"]["name"] for claim in claims()] == [parent.claim_name]
         assert ada.workspaces() == {"app"}

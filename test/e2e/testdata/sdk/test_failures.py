@@ -19,7 +19,7 @@ def interrupt(*_args, **_options):
 def test_ctrl_c_releases_the_claim_while_it_waits_for_a_pod_or_a_mount(sandboxes, ada, monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         SandboxClient(**OPTIONS, progress=interrupt).create_sandbox(POOL, **ada.call)
-    monkeypatch.setattr(sandboxes.k8s_helper, "wait_for_claim_ready", interrupt)
+    monkeypatch.setattr("node_mounts.sandboxes._start.until_started", interrupt)
     with pytest.raises(KeyboardInterrupt):
         sandboxes.create_sandbox(POOL, **ada.call)
     assert claims() == []
@@ -119,7 +119,7 @@ def test_a_rewind_or_the_next_sandbox_unlocks_a_workdir(sandboxes, ada):
 def test_no_user_gets_a_claim_whose_owner_is_unknown(sandboxes, ada):
     with k8s_agent_sandbox.SandboxClient() as plain:
         name = plain.create_sandbox(POOL, NAMESPACE).claim_name
-        with pytest.raises(NodeMountsError, match="PolicyDenied"):
+        with pytest.raises(SandboxNotFoundError):
             sandboxes.get_sandbox(name, user=ada.name)
         with pytest.raises(NodeMountsError, match="PolicyDenied"):
             sandboxes.create_sandbox(POOL, claim_name=name, adopt_existing=True, **ada.call)

@@ -6,13 +6,14 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
 import k8s_agent_sandbox
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
-from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, claims, expire, get, kubectl, output, until
+from lab import CONNECTION, KEYS, NAMESPACE, OPTIONS, POOL, User, claims, expire, expiry, get, kubectl, output, until
 from node_mounts import Client, Home, InvalidArgumentError, NodeMountsError, PolicyDeniedError, Secret, Workspace
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
@@ -126,7 +127,7 @@ async def cannot_call_another(attacker, victim):
 def test_the_clients_mounts_are_saved_at_the_end_and_continue(ada):
     with SandboxClient(**OPTIONS, **ada.call) as sandboxes:
         first = sandboxes.create_sandbox(warmpool=POOL, namespace=NAMESPACE, shutdown_after_seconds=None)
-        assert claims()[0]["spec"]["lifecycle"]["shutdownPolicy"] == "Delete"
+        assert expiry() < datetime.now(UTC) + timedelta(hours=9)
         output(first, "echo last >word")
         first.terminate()
         assert "writer" not in get("workspace", ada.object_name(ada.app.name))["status"]
@@ -165,8 +166,7 @@ sandbox = SandboxClient(**OPTIONS).create_sandbox(POOL, shutdown_after_seconds=1
 output(sandbox, "echo unsaved >work")
 os.kill(os.getpid(), 9)"""
     assert subprocess.run([sys.executable, "-c", program]).returncode == -signal.SIGKILL
-    [before] = claims()
-    name = before["metadata"]["name"]
+    name, before = claims()[0]["metadata"]["name"], expiry()
     with SandboxClient(**OPTIONS, **User().call) as others:
         with pytest.raises(PolicyDeniedError):
             others.get_sandbox(name)
@@ -175,6 +175,5 @@ os.kill(os.getpid(), 9)"""
         others.delete_sandbox(name)
     assert SandboxClient(**OPTIONS).get_sandbox(name).files.read("work") == b"unsaved\n"
     assert output(sandboxes.create_sandbox(POOL, **ada.call), "cat work") == "unsaved"
-    [after] = claims()
-    assert after["spec"]["lifecycle"]["shutdownTime"] > before["spec"]["lifecycle"]["shutdownTime"]
+    assert expiry() > before
     assert sandboxes.delete_sandbox(name)

@@ -52,6 +52,7 @@ def test_a_fork_has_all_that_a_workspace_has(sandboxes, mounts, ada):
         assert name not in ada.workspaces()
         assert output(second, "touch four; echo * $API_KEY") == f"four one three {ada.key}"
         assert [change.path for change in second.diff()] == ["four"]
+        assert [change.path for change in second.diff(since=first)] == ["four", "three"]
         assert output(sandbox, "echo *") == "one two"
         with pytest.raises(ParentChangedError, match='"two"'):
             sandbox.promote(second)
@@ -99,11 +100,11 @@ def test_a_fork_that_fails_or_is_canceled_leaves_nothing(sandboxes, mounts, ada)
         await others.close()
 
     asyncio.run(cancel_a_fork())
-    assert (len(claims()), ada.workspaces()) == (1, {ada.app.name})
+    until(lambda: (len(claims()), ada.workspaces()) == (1, {ada.app.name}))
     kubectl("delete", "secret", f"{ada.name}-keys")
     with pytest.raises(NodeMountsError, match="SecretRefused"):
         sandbox.fork(count=2)
-    assert (len(claims()), len(sandboxes.list_active_sandboxes()), ada.workspaces()) == (1, 1, {ada.app.name})
+    until(lambda: (len(claims()), len(sandboxes.list_active_sandboxes()), ada.workspaces()) == (1, 1, {ada.app.name}))
     until(lambda: not mounts.workspace(ada.app.name, user=ada.name).forks)
 
 

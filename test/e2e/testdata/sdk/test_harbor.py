@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from harbor.models.task.config import EnvironmentConfig
 from harbor.models.trial.paths import TrialPaths
-from lab import NAMESPACE, claims, kubectl, until
+from lab import NAMESPACE, claims, expiry, kubectl, until
 from node_mounts.harbor import Environment, RuntimeRequestError
 from roots import image
 
@@ -263,7 +263,7 @@ def test_a_claim_is_renewed(monkeypatch):
     expiries = set()
 
     def is_renewed_twice():
-        expiries.add(claims()[0]["spec"]["lifecycle"]["shutdownTime"])
+        expiries.add(expiry())
         return len(expiries) > 2
 
     async def run():

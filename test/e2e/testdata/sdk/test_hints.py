@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 from k8s_agent_sandbox import SandboxRequestError
 from k8s_agent_sandbox.exceptions import SandboxNotFoundError
-from lab import KEYS, NAMESPACE, OPTIONS, POOL, claims, expire, kubectl, output, until
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, claims, edit_sandbox, expire, kubectl, output, until
 from node_mounts import Claim, Client, Empty, NodeMountsError, Workspace
 from node_mounts._errors import mount_error
 from node_mounts._operations import Operations
@@ -149,7 +149,7 @@ def test_a_sandbox_that_sleeps_or_has_ended_continues(sandboxes, mounts, ada):
     until(lambda: not claims())
     with hint("Call create_sandbox() again, which continues its workspaces"):
         sandbox.checkpoint()
-    with hint("If its sandbox sleeps, call create_sandbox()"):
+    with hint("has ended"):
         sandboxes.get_sandbox(name)
     sandbox = sandboxes.create_sandbox(POOL, **ada.call)
     sandbox.suspend()
@@ -183,7 +183,7 @@ def test_a_sandbox_with_other_mounts_is_joined(sandboxes, mounts, ada):
     sandbox.mount(scratch)
 
     volume = {"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}}
-    kubectl("patch", "sandboxclaim", name, "--type=merge", "-p", json.dumps({"spec": {"volumeClaimTemplates": [volume]}}))
+    edit_sandbox(name, volumeClaimTemplates=json.dumps([volume]))
     with hint("Pass the mounts that it has, or join it"):
         sandboxes.create_sandbox(POOL, **without_keys)
     assert output(sandboxes.get_sandbox(name, user=ada.name), "echo $API_KEY") == ada.key

@@ -6,8 +6,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from lab import OPTIONS, POOL, User, claims, get, kubectl, output, until
-from node_mounts.sandboxes import SandboxClient, _placement
+from lab import OPTIONS, POOL, User, claims, get, kubectl, output, the_sandbox, until
+from node_mounts.sandboxes import SandboxClient
 
 DISKS = json.loads(os.environ["NODE_DISKS"])
 WARM = "agents.x-k8s.io/warm-pool-sandbox"
@@ -50,26 +50,18 @@ def test_wakes_and_forks_stay_on_their_node(sandboxes, ada):
         until_warm()
 
 
-def test_callers_that_name_the_same_pod_or_a_missing_one_each_get_their_own(sandboxes, monkeypatch):
-    users = [User() for _ in range(3)]
+def test_sandboxes_that_wake_at_once_each_get_their_own_pod():
+    users = [User() for _ in range(4)]  # more than the pool has
     sleeping = [asleep(SandboxClient(**OPTIONS), user)[0] for user in users]
-    contested = get("sandboxes", "-l", WARM)["items"][0]["metadata"]["name"]
-    names = [contested, contested, "missing"]
-
-    async def next_name(*_):
-        return {_placement.SANDBOX_ANNOTATION: names.pop()}
-
-    monkeypatch.setattr(_placement.Placement, "_choose", next_name)
     with ThreadPoolExecutor() as threads:
         printed = list(threads.map(lambda sandbox: output(sandbox, "echo $(cat note) $API_KEY"), sleeping))
     assert printed == [f"{user.name} {user.key}" for user in users]
-    pods = {sandbox.get_pod_name() for sandbox in sleeping}
-    assert (names, len(pods), contested in pods) == ([], 3, True)
+    assert len({sandbox.get_pod_name() for sandbox in sleeping}) == len(users)
     for sandbox in sleeping:
         sandbox.terminate()
 
 
-def test_a_sandbox_leaves_a_node_that_is_cordoned_or_full(sandboxes, ada, caplog):
+def test_a_sandbox_leaves_a_node_that_is_cordoned_or_full(sandboxes, ada):
     sandbox, first = asleep(sandboxes, ada)
     kubectl("cordon", first)
     try:
@@ -86,9 +78,8 @@ def test_a_sandbox_leaves_a_node_that_is_cordoned_or_full(sandboxes, ada, caplog
     try:
         with filler.open("w") as file:
             os.posix_fallocate(file.fileno(), 0, (disk.f_bavail - disk.f_blocks // 5) * disk.f_frsize)
-        with caplog.at_level("INFO", "node_mounts"):
-            assert output(sandbox, "cat note") == ada.name
+        assert output(sandbox, "cat note") == ada.name
     finally:
         filler.unlink()
-    assert f"avoids the node {second}: NoSpace" in caplog.text
+    assert the_sandbox()["status"]["sandbox"]["avoided"]["name"] == second
     assert (node_of(sandbox), len(claims())) == (first, 1)

@@ -3,8 +3,7 @@
 import json
 
 import pytest
-from k8s_agent_sandbox.exceptions import SandboxNotFoundError
-from lab import KEYS, NAMESPACE, OPTIONS, POOL, get, kubectl, output, until
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, edit_sandbox, get, kubectl, output, until
 from node_mounts import Client, Empty, NodeMountsError, Workspace, WorkspaceRequiredError, WorkspaceWarning
 from node_mounts._scope import OWNER_LABEL
 from node_mounts.sandboxes import SandboxClient
@@ -18,15 +17,16 @@ def test_a_forged_claim_gets_no_keys(sandboxes, ada, call):
     name = sandbox.claim_name
     genuine = get("sandboxclaim", name)
     sandbox.suspend()
-    forged = genuine | {"metadata": {"name": name, "labels": genuine["metadata"]["labels"]}, "status": {}}
+    forged = genuine | {"metadata": {"name": name}, "status": {}}
     uid = kubectl("create", "-f", "-", "-o", "jsonpath={.metadata.uid}", input=json.dumps(forged))
     if call == "get_sandbox":
-        with pytest.raises(SandboxNotFoundError):
-            SandboxClient(**OPTIONS, **ada.call).get_sandbox(name)
+        with pytest.raises(NodeMountsError, match="PolicyDenied.*another client has created"):
+            SandboxClient(**OPTIONS, **ada.call).get_sandbox(name).resume()
     else:
         with Client(policy="coding-agent", namespace=NAMESPACE) as mounts, pytest.raises(NodeMountsError, match="replaced"):
             mounts.mount(sandbox, KEYS, user=ada.name)
     assert get("mountbindings", "-l", f"{OWNER_LABEL}={uid}")["items"] == []
+    kubectl("delete", "sandboxclaim", name)
 
 
 def test_another_services_binding_cannot_have_a_workspace_purged(sandboxes, ada):
@@ -50,6 +50,7 @@ def test_a_wake_does_not_join_a_pod_with_keys_that_it_has_not_asked_for(sandboxe
         without_keys.commands.run("touch ran")
     assert output(new, "ls") == ""
     assert output(sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app], replace=True), "echo $API_KEY") == ""
+    without_keys.terminate()
 
 
 def test_no_process_keeps_the_keys_of_an_omitted_secret_whose_mount_has_failed(sandboxes, ada):
@@ -80,7 +81,7 @@ def test_a_call_that_needs_another_pod_deletes_no_volumes(sandboxes, ada):
     name = sandboxes.create_sandbox(POOL, **ada.call).claim_name
     # A Pod that had this volume from its start would need a provisioner.
     volume = {"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}
-    kubectl("patch", "sandboxclaim", name, "--type=merge", "-p", json.dumps({"spec": {"volumeClaimTemplates": [volume]}}))
+    edit_sandbox(name, volumeClaimTemplates=json.dumps([volume]))
     with pytest.raises(NodeMountsError, match="would delete the volumes"):
         sandboxes.create_sandbox(POOL, user=ada.name, mounts=[ada.app], replace=True)
-    assert "volumeClaimTemplates" in get("sandboxclaim", name)["spec"]
+    assert "volumeClaimTemplates" in get("mountbinding", name)["spec"]["sandbox"]

@@ -15,9 +15,9 @@ from datetime import UTC, datetime
 from functools import partial
 
 import pytest
-from lab import KEYS, NAMESPACE, OPTIONS, POOL, User, claims, cold_pool, expire, get, kubectl, output, until
+from lab import KEYS, NAMESPACE, OPTIONS, POOL, User, claims, cold_pool, expire, expiry, kubectl, output, the_sandbox, until
 from node_mounts import Client, Empty, NodeMountsError, PolicyDeniedError, Secret, Workspace, WorkspaceRequiredError
-from node_mounts._api import CLAIMS, Api
+from node_mounts._api import BINDINGS, Api
 from node_mounts.sandboxes import AsyncSandboxClient, SandboxClient
 
 LONG, SHORT = 3600, 6  # idle timeouts
@@ -45,12 +45,8 @@ def the_claim():
     return claim
 
 
-def expiry():
-    return datetime.fromisoformat(the_claim()["spec"]["lifecycle"]["shutdownTime"])
-
-
 def outlast_expiry(*_):
-    """Returns once the claim has outlived the expiry that it has now."""
+    """Returns once the sandbox has outlived the expiry that it has now."""
     first = expiry()
     until(lambda: datetime.now(UTC) > first)
     assert expiry() > first
@@ -128,15 +124,10 @@ def test_the_name_and_the_labels_of_a_claim_prove_nothing(sandboxes, ada):
     name, genuine = sandbox.claim_name, the_claim()
     sandbox.suspend()
     for options, user in ((OPTIONS, User().name), (OPTIONS | {"policy": "rival"}, ada.name)):
-        squatter = SandboxClient(**options).create_sandbox(POOL, claim_name=name, user=user)
-        for call in (partial(replica, ada), sandbox.resume, sandbox.suspend):
-            with pytest.raises(PolicyDeniedError):
-                call()
-        assert output(squatter, "ls /home") == ""
-        squatter.terminate()
+        with pytest.raises(PolicyDeniedError):
+            SandboxClient(**options).create_sandbox(POOL, claim_name=name, user=user)
 
-    # A creator that has died before it could mount leaves the same claim as a forger.
-    forged = genuine | {"metadata": {"name": name, "labels": genuine["metadata"]["labels"]}, "status": {}}
+    forged = genuine | {"metadata": {key: genuine["metadata"][key] for key in ("name", "ownerReferences")}, "status": {}}
     uid = kubectl("create", "-f", "-", "-o", "jsonpath={.metadata.uid}", input=json.dumps(forged))
     assert output(replica(ada), "echo $API_KEY") == ada.key
     assert the_claim()["metadata"]["uid"] != uid
@@ -145,16 +136,16 @@ def test_the_name_and_the_labels_of_a_claim_prove_nothing(sandboxes, ada):
 
 def test_commands_write_nothing_and_no_replica_shortens_the_expiry(ada):
     sandbox = replica(ada)
-    generation = the_claim()["metadata"]["generation"]
+    generation = the_sandbox()["metadata"]["generation"]
     for user in (sandbox, replica(ada), replica(ada, idle_timeout=SHORT)):
         output(user, "true")
         user.files.write("file", "")
-    assert the_claim()["metadata"]["generation"] == generation
+    assert the_sandbox()["metadata"]["generation"] == generation
     sandbox.terminate()
 
 
 class SlowFile(io.BytesIO):
-    """Its first read or write lasts beyond the claim's expiry."""
+    """Its first read or write lasts beyond the sandbox's expiry."""
 
     def read(self, size=-1):
         if size and not self.tell():
@@ -212,7 +203,7 @@ def test_a_command_that_loses_against_the_expiry_runs_once_in_the_next_pod(ada, 
     instance, update, ends = sandbox.instance_id(), Api.update, expiry()
 
     async def arrives_late(api, resource, *args):
-        assert resource == CLAIMS
+        assert resource == BINDINGS
         monkeypatch.undo()
         until(lambda: not claims())
         return await update(api, resource, *args)
@@ -287,9 +278,9 @@ def test_the_methods_of_a_sleeping_sandbox(ada, mounts):
 
 
 def test_a_deleted_conversation_never_wakes(ada, mounts):
-    def is_refused(*calls):
+    def is_refused(*calls, reason="WorkspaceNotFound"):
         for call in calls:
-            with pytest.raises(NodeMountsError, match="WorkspaceNotFound"):
+            with pytest.raises(NodeMountsError, match=reason):
                 call()
 
     old = replica(ada)
@@ -297,7 +288,7 @@ def test_a_deleted_conversation_never_wakes(ada, mounts):
     is_refused(old.resume, partial(replica, ada, mounts=[Workspace("app", "app")]))
     assert (claims(), ada.workspaces()) == ([], set())
     new = replica(ada)
-    is_refused(partial(old.commands.run, "true"), old.checkpoints, old.fork, old.suspend)
+    is_refused(partial(old.commands.run, "true"), old.checkpoints, old.fork, old.suspend, reason="^NotFound")
     old.terminate()
     assert not new.is_suspended()
     new.suspend()
@@ -309,14 +300,14 @@ def test_a_deleted_conversation_never_wakes(ada, mounts):
 def test_a_wake_that_loses_against_the_deletion_leaves_nothing(ada, mounts, monkeypatch):
     sandbox = replica(ada)
     sandbox.suspend()
-    create = Api.create
+    update = Api.update
 
     async def arrives_late(*args):
         monkeypatch.undo()
         mounts.delete_user(ada.name)
-        return await create(*args)
+        return await update(*args)
 
-    monkeypatch.setattr(Api, "create", arrives_late)
+    monkeypatch.setattr(Api, "update", arrives_late)
     with pytest.raises(NodeMountsError, match="WorkspaceNotFound"):
         sandbox.resume()
     assert (claims(), ada.workspaces()) == ([], set())
@@ -334,8 +325,9 @@ def test_suspend_needs_no_idle_timeout_and_loses_no_copy(sandboxes, ada):
     assert (sandbox.is_suspended(), claims()) == (True, [])
     sandbox.resume()
     assert (sandbox.is_suspended(), sandbox.status()[0], output(sandbox, "ls")) == (False, "SandboxReady", "work")
+    sandbox.mount(copy)
     with pytest.raises(WorkspaceRequiredError):
-        sandbox.mount(copy)
+        sandbox.suspend()
     sandbox.terminate()
 
 

@@ -221,8 +221,7 @@ def serve():
         print(f"{turns} turns, and all files equal their shadows")
     for conversation in conversations:
         conversation.edit()
-        if isinstance(conversation, Sleeper):
-            conversation.sandbox.suspend()
+        conversation.sandbox.suspend()  # the upgrade step before a service gets the current client
     STATE.write_bytes(pickle.dumps(conversations))
 
 
