@@ -44,7 +44,8 @@ type Export struct {
 	Checkpoint *Checkpoint
 	// Since is the state of a workspace that Diff, Patch and Tar compare with. If it is nil, they compare with the
 	// commit, the image or the empty directory, and so include the changes in a base snapshot. A fork is instead
-	// compared with the state in which it was forked.
+	// compared with the state in which it was forked. A fork of a fork also takes the checkpoint that was forked first,
+	// and those of the forks in between.
 	Since *Checkpoint
 	// Ignored makes Diff, Patch and Archive include the files that Git ignores. Diff then also includes .git.
 	Ignored bool
@@ -191,8 +192,12 @@ func (e Export) pathOptions(path string) (export.Options, error) {
 // rangeOptions returns the options for comparing e.Checkpoint with e.Since.
 func (e Export) rangeOptions() (export.Options, error) {
 	checkpoint, checkpointErr := e.selector(e.Checkpoint)
+	var relative string
+	if e.Since != nil && e.Since.Workspace != e.Spec.WorkspaceName {
+		relative, e.Spec.WorkspaceName = e.Since.Workspace, e.Since.Workspace
+	}
 	since, sinceErr := e.selector(e.Since)
-	return export.Options{Checkpoint: checkpoint, Since: since}, errors.Join(checkpointErr, sinceErr)
+	return export.Options{Checkpoint: checkpoint, Since: since, SinceWorkspace: relative}, errors.Join(checkpointErr, sinceErr)
 }
 
 // selector returns nil if c is nil.

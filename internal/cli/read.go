@@ -28,6 +28,8 @@ type readOptions struct {
 // checkpointFlag is a flag with the number of a checkpoint.
 type checkpointFlag struct {
 	selected *client.Checkpoint // nil without the flag
+	// mayBeOfAncestor also accepts WORKSPACE:NUMBER.
+	mayBeOfAncestor bool
 }
 
 func (f *checkpointFlag) Type() string { return "number" }
@@ -40,11 +42,18 @@ func (f *checkpointFlag) String() string {
 }
 
 func (f *checkpointFlag) Set(text string) error {
+	var workspace string
+	if before, after, hasWorkspace := strings.Cut(text, ":"); hasWorkspace && f.mayBeOfAncestor {
+		if err := checkPlainName(before); err != nil {
+			return err
+		}
+		workspace, text = before, after
+	}
 	number, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || number < 0 {
 		return errors.New("must be a number that `node-mounts checkpoints` lists, or 0")
 	}
-	f.selected = &client.Checkpoint{Number: number}
+	f.selected = &client.Checkpoint{Workspace: workspace, Number: number}
 	return nil
 }
 
@@ -113,7 +122,8 @@ func (o *readOptions) addChangesSource(cmd *cobra.Command) {
 
 Without --since, the changes of a fork are those since it was forked. Anything else is compared
 with the commit, the image or the empty directory beneath it.`
-	cmd.Flags().Var(&o.since, "since", "the workspace's checkpoint to compare with, or 0 for what it has started from")
+	o.since.mayBeOfAncestor = true
+	cmd.Flags().Var(&o.since, "since", "the checkpoint to compare with: a number, 0 for what the workspace has started from, or WORKSPACE:NUMBER for a fork's ancestor")
 }
 
 // read runs action on the snapshot or the workspace that the flags or the arguments select.
@@ -160,6 +170,9 @@ func (o *readOptions) transfer(ctx context.Context, op *operation, action readAc
 	core, err := corev1client.NewForConfig(&config)
 	if err != nil {
 		return fmt.Errorf("create the client for the download: %w", err)
+	}
+	if since := o.since.selected; since != nil && since.Workspace != "" {
+		since.Workspace = op.objectName(since.Workspace)
 	}
 	op.progress.Show("reading from the store")
 	return action(ctx, op, client.Export{

@@ -132,7 +132,7 @@ def test_a_read_that_cannot_be_served_says_why(mounts: Client, workspace: str) -
         mounts.diff(workspace=workspace, since=second.number + 100, user="ada")
     with pytest.raises(MountError, match=r"CheckpointNotFound.*another digest"):
         mounts.listdir(workspace=workspace, checkpoint=replace(first, digest=second.digest), user="ada")
-    with pytest.raises(InvalidArgumentError, match=r"is of .*/other"):
+    with pytest.raises(MountError, match=r"CheckpointNotFound.*does not descend from other"):
         mounts.diff(workspace=workspace, since=replace(first, workspace="other"), user="ada")
     with pytest.raises(InvalidArgumentError, match="only a workspace has checkpoints"):
         mounts.listdir(snapshot=workspace, checkpoint=first, user="ada")

@@ -34,6 +34,7 @@ const (
 const (
 	optionCheckpoint = "checkpoint"
 	optionSince      = "since"
+	optionSinceOf    = "sinceWorkspace"
 	optionPath       = "path"
 	optionIgnored    = "ignored"
 )
@@ -51,9 +52,9 @@ func optionsOf(format Format) (names []string, isKnown bool) {
 	case Archive:
 		return []string{optionCheckpoint, optionPath, optionIgnored}, true
 	case Diff, Patch:
-		return []string{optionCheckpoint, optionSince, optionIgnored}, true
+		return []string{optionCheckpoint, optionSince, optionSinceOf, optionIgnored}, true
 	case Tar, TarWithGit:
-		return []string{optionCheckpoint, optionSince}, true
+		return []string{optionCheckpoint, optionSince, optionSinceOf}, true
 	}
 	return nil, false
 }
@@ -65,6 +66,8 @@ type Options struct {
 	// Since is what to compare it with. nil means the state that a fork has started from, and otherwise the commit, the
 	// image or the empty directory beneath all changes.
 	Since *Selector
+	// SinceWorkspace, unless it is "", is the workspace that has Since: a fork's parent, or another fork of that parent.
+	SinceWorkspace string
 	// Path is relative to the mount.
 	Path string
 	// Ignored includes what Git ignores. A diff then also includes .git.
@@ -95,6 +98,9 @@ func (o Options) Encode() string {
 	}
 	if o.Since != nil {
 		values.Set(optionSince, o.Since.String())
+	}
+	if o.SinceWorkspace != "" {
+		values.Set(optionSinceOf, o.SinceWorkspace)
 	}
 	if o.Path != "" {
 		values.Set(optionPath, o.Path)
@@ -128,6 +134,10 @@ func ParseOptions(format Format, header string) (Options, error) {
 			return Options{}, fmt.Errorf("the option %s is invalid: %w", name, err)
 		}
 	}
+	hasCheckpoint := o.Since != nil && o.Since.Number > 0
+	if o.SinceWorkspace != "" && !hasCheckpoint {
+		return Options{}, errors.New("another workspace can be compared only at one of its checkpoints")
+	}
 	return o, nil
 }
 
@@ -137,6 +147,8 @@ func (o *Options) set(name, value string) (err error) {
 		o.Checkpoint, err = parseSelector(value)
 	case optionSince:
 		o.Since, err = parseSelector(value)
+	case optionSinceOf:
+		o.SinceWorkspace = value
 	case optionIgnored:
 		if value != "true" {
 			return errors.New(`its only value is "true"`)

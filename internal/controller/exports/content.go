@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/util/wait"
@@ -60,13 +61,22 @@ func (s *Server) open(ctx context.Context, o *v1alpha1.MountExport, read *read, 
 	if err != nil {
 		return s.explain(ctx, read.stored, err)
 	}
+	heads := read.bases.Heads()
+	if read.options.SinceWorkspace != "" {
+		if err := s.openRelative(ctx, o, read); err != nil {
+			return s.explain(ctx, read.stored, err)
+		}
+	}
+	if read.relative != nil {
+		heads = slices.Concat(heads, read.relative.Heads())
+	}
 	if err := read.selectContent(); err != nil {
 		return s.explain(ctx, read.stored, err)
 	}
 	if read.readsHistory() {
 		return nil
 	}
-	read.releaseMemory, err = s.awaitMemory(ctx, read.bases.Heads())
+	read.releaseMemory, err = s.awaitMemory(ctx, heads)
 	if err != nil {
 		return s.explain(ctx, read.stored, err)
 	}

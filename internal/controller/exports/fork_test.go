@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	ctrlclient "sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -114,4 +115,54 @@ func (f *fixture) forkOfForkIsRead(t *testing.T) {
 	wantReason(t, start.File(t.Context(), io.Discard, "file"), v1alpha1.ReasonCheckpointNotFound, "started from")
 	err = e.Patch(t.Context(), io.Discard)
 	wantReason(t, err, v1alpha1.ReasonCheckpointNotFound, "started from")
+}
+
+func (f *fixture) forkIsComparedWithAncestors(t *testing.T) {
+	files := map[string]string{}
+	var turns []client.Checkpoint
+	addTwoFiles := func(e client.Export, series records.Series, prefix string) {
+		update(t, series, func(r *records.Record) { r.Object.Name = e.Spec.WorkspaceName })
+		for _, name := range []string{prefix + "1", prefix + "2"} {
+			files[name] = name
+			saved := save(t, series, files).Newest()
+			turns = append(turns, client.Checkpoint{Workspace: e.Spec.WorkspaceName, Number: saved.Number, Digest: saved.Root.String()})
+		}
+	}
+	root, rootSeries := f.workspace(t)
+	addTwoFiles(root, rootSeries, "a")
+	clear(files) // a fork stores only its changes
+	origin, originSeries := f.fork(t, rootSeries)
+	addTwoFiles(origin, originSeries, "b")
+	e, series := f.fork(t, originSeries)
+	_, err := checkpoints.CopyStart(t.Context(), checkpoints.Ref{Series: originSeries}, series)
+	must(t, err)
+	files["c"] = "c"
+	save(t, series, files)
+
+	added := []string{"a2", "b1", "b2", "c"}
+	check := func(turn int) {
+		var changes []string
+		for _, name := range added[turn:] {
+			changes = append(changes, "A "+name)
+		}
+		wantDiff(t, since(e, turns[turn]), 0, changes...)
+		if names := members(t, since(e, turns[turn]), false); !slices.Equal(names, added[turn:]) {
+			t.Errorf("the tar since the turn %d has %q", turn, names)
+		}
+	}
+	for turn := 1; turn < len(turns); turn++ {
+		check(turn)
+	}
+	_, err = since(e, turns[0]).Diff(t.Context())
+	wantReason(t, err, v1alpha1.ReasonCheckpointNotFound, "get the earlier changes from that workspace")
+	stranger, strangersSeries := f.workspace(t)
+	addTwoFiles(stranger, strangersSeries, "d")
+	_, err = since(e, turns[4]).Diff(t.Context())
+	wantReason(t, err, v1alpha1.ReasonCheckpointNotFound, "does not descend from")
+
+	for _, ended := range []client.Export{root, origin} {
+		must(t, f.admin.Delete(t.Context(), &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: ended.Spec.WorkspaceName}}))
+	}
+	check(1)
+	check(3)
 }

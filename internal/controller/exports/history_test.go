@@ -180,7 +180,9 @@ func (f *fixture) missingCheckpoints(t *testing.T) {
 	otherName, otherNamespace := all[0], all[0]
 	otherName.Workspace = "other"
 	otherNamespace.Namespace = "other"
-	for _, foreign := range []client.Export{at(e, otherName), since(e, otherName), at(e, otherNamespace)} {
+	_, err = since(e, otherName).Diff(t.Context())
+	wantReason(t, err, v1alpha1.ReasonCheckpointNotFound, "does not descend from other")
+	for _, foreign := range []client.Export{at(e, otherName), since(e, otherNamespace), at(e, otherNamespace)} {
 		if _, err := foreign.Diff(t.Context()); !errors.Is(err, client.ErrForeignCheckpoint) {
 			t.Errorf("with a checkpoint of another workspace, the error is %v", err)
 		}

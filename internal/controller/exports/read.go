@@ -20,6 +20,8 @@ type read struct {
 	stored  v1alpha1.Checked
 	// bases has the head and the base layers.
 	bases *checkpoints.Opened
+	// relative is like bases, for the workspace in options.SinceWorkspace. It is nil unless that is read.
+	relative *checkpoints.Opened
 	// content is what to read, and is nil if readsHistory is true. since is nil for the bare base.
 	content, since *checkpoints.Opened
 	releaseMemory  func()
@@ -32,6 +34,9 @@ type read struct {
 func (r *read) close() {
 	if r.bases != nil {
 		r.bases.Close()
+	}
+	if r.relative != nil {
+		r.relative.Close()
 	}
 	if r.releaseMemory != nil {
 		r.releaseMemory()
@@ -74,6 +79,7 @@ func (r *read) selectCheckpoints(w *v1alpha1.Workspace) (err error) {
 		return nil
 	}
 	switch {
+	case r.since != nil: // of a relative
 	case r.options.Since != nil:
 		r.since, err = r.find(*r.options.Since)
 	case r.bases.Head.IsFork() && !r.readsPath():
@@ -140,11 +146,15 @@ func (r *read) find(selector export.Selector) (*checkpoints.Opened, error) {
 	if selector.Number == 0 {
 		return r.start()
 	}
+	return checkpointOf(r.bases, selector)
+}
+
+func checkpointOf(bases *checkpoints.Opened, selector export.Selector) (*checkpoints.Opened, error) {
 	digest, err := pack.ParseDigest(selector.Digest)
 	if err != nil {
 		return nil, fmt.Errorf("selecting the checkpoint %d: %w", selector.Number, err)
 	}
-	return r.bases.Other(selector.Number, digest)
+	return bases.Other(selector.Number, digest)
 }
 
 // showsURL reports whether the policy was checked against the URL that has served a stored base.

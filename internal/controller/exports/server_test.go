@@ -92,6 +92,7 @@ func TestThroughTheServiceProxy(t *testing.T) {
 	t.Run("a fork has its parent's files, and none of its history", f.forkIsRead)
 	t.Run("the changes of a fork need no inherited data, whose damage names the parent", f.forkOfDamagedParent)
 	t.Run("a fork of a fork never shows what its origin had replaced", f.forkOfForkIsRead)
+	t.Run("a fork is compared with the checkpoints that it descends from", f.forkIsComparedWithAncestors)
 	t.Run("a snapshot has no history", f.snapshotHasNoHistory)
 	t.Run("exactly those who may mount a workspace read it", f.readersAreMounters)
 	t.Run("a burst of reads succeeds", f.burstOfReads)

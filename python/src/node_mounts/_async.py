@@ -464,7 +464,7 @@ class AsyncClient:
 
         `checkpoint` defaults to the newest checkpoint. To include the latest changes of a mounted workspace, call
         `save_workspace` first. `since` is the checkpoint to compare with. It defaults to the base commit or image, or
-        for a fork to the state that was forked.
+        for a fork to the state that was forked. A fork of a fork also takes the `Checkpoint` that was forked first.
 
         Unless `ignored` is true, the result omits `.git` and the untracked files that Git ignores, and names them in
         `ignored_paths`.

@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 
 from ._api import EXPORTS, Api
 from ._checkpoints import parse_checkpoint, select_checkpoint
-from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error, warn
+from ._errors import ApiError, api_error, invalid_argument, mount_error, plain_text, timeout_error, warn
 from ._object_names import Names, object_name
 from ._scope import find_access, split_name
 from ._types import ArchiveSummary, Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
@@ -137,7 +137,12 @@ class Export:
             if type(number) is int and number == 0:  # only reads take the base for a checkpoint
                 options[argument] = "0"
                 continue
-            fields = select_checkpoint(checkpoint, name, namespace, argument)
+            owner = name
+            if argument == "since" and isinstance(checkpoint, Checkpoint):
+                owner = object_name(self.policy, self.user, checkpoint.workspace)
+            if plain_text(owner) != plain_text(name):  # a fork may descend from it
+                options["sinceWorkspace"] = owner
+            fields = select_checkpoint(checkpoint, owner, namespace, argument)
             digest = f"@{fields['digest']}" if "digest" in fields else ""
             options[argument] = f"{fields['checkpoint']}{digest}"
         return options
