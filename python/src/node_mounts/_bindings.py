@@ -36,11 +36,6 @@ def needs_existing_workspace(entry: Json) -> bool:
     return "workspace" in entry and template_of(entry).keys().isdisjoint(creating_fields)
 
 
-def may_be_temporary(entry: Json) -> bool:
-    """Reports whether an entry can mount a temporary workspace. A persistent fork's may continue a temporary one."""
-    return needs_existing_workspace(entry) or not template_of(entry).keys().isdisjoint(("temporary", "fork"))
-
-
 def intent_of(entry: Json) -> Json:
     """Returns an entry without the fields of its template in which equal calls can differ."""
     entry = copy.deepcopy(entry)
@@ -121,10 +116,6 @@ class Binding:
     def workspace_status(self, target: str, name: str) -> Json:
         """Returns the entry of status.workspaces, or an empty object."""
         return next((w for w in self.workspace_statuses if (w["target"], w["name"]) == (target, name)), {})
-
-    def created_workspaces(self) -> set[str]:
-        """Returns the names of the workspaces that the present templates have created."""
-        return {status["name"] for status in self.workspace_statuses if status.get("created")}
 
     def next_attempt(self, target: str) -> int:
         """Returns the attempt for the target's template. The controller applies a failed one again only if it rises."""
