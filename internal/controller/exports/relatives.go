@@ -10,8 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// openRelative sets read.since to the checkpoint of another workspace: the one that a fork's line has started from, or
-// any of another fork of that one. The two checkpoints that a fork keeps outlive their workspaces.
+// openRelative sets read.since to a checkpoint of another workspace: the parent's pinned checkpoint, or any checkpoint of
+// another fork of it. The pinned checkpoint and the fork's own start stay readable after their workspaces are deleted.
 func (s *Server) openRelative(ctx context.Context, o *v1alpha1.MountExport, read *read) (err error) {
 	name, since, head := read.options.SinceWorkspace, *read.options.Since, read.bases.Head
 	unrelated := access.Problemf(v1alpha1.ReasonCheckpointNotFound,
