@@ -46,6 +46,9 @@ func (c *MountBindings) Clear(ctx context.Context, o *v1alpha1.MountBinding, tar
 		if err != nil {
 			return nil, err
 		}
+		if current.Status.Sandbox.Home != "" && slices.Contains(targets, v1alpha1.HomeTarget) {
+			return nil, &MountError{v1alpha1.HomeTarget, v1alpha1.ReasonInvalidMount, "it keeps the sandbox's $HOME, and stays mounted until the sandbox sleeps"}
+		}
 		kept := []v1alpha1.Mount{} // an empty list, because the spec needs one of its fields
 		for _, m := range current.Spec.Mounts {
 			if !isSelected(targets, m.Target) {

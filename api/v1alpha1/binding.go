@@ -311,7 +311,7 @@ type MountStatus struct {
 	// +kubebuilder:validation:MaxLength=383
 	// +required
 	Target string `json:"target,omitempty"`
-	// state is Pending, Mounted, Failed (until its cause is removed), Skipped (by onlyWithOtherHome) or Unmounting.
+	// state is Pending, Mounted, Failed (until its cause is removed), Skipped (see the reason) or Unmounting.
 	//
 	// +required
 	State MountState `json:"state,omitempty"`

@@ -17,6 +17,9 @@ func (s WorkspaceSpec) IsTemporary() bool {
 
 // IdleTTL returns how long the workspace may be unused before it is deleted, or 0 if it never expires.
 func (s WorkspaceSpec) IdleTTL() time.Duration {
+	if s.HomeOf != "" {
+		return 0
+	}
 	ttl := time.Duration(s.IdleTTLSeconds) * time.Second
 	if s.IsTemporary() {
 		return cmp.Or(ttl, TemporaryIdleTTL)

@@ -22,6 +22,7 @@ const (
 	ReasonMounted     = "Mounted"
 	ReasonStored      = "Stored"
 	ReasonNoOtherHome = "NoOtherHome"
+	ReasonOwnHome     = "OwnHome"
 	ReasonUnmounting  = "Unmounting"
 
 	ReasonWaitingForController = "WaitingForController"
@@ -129,6 +130,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonStored, MountMounted, nil, "The snapshot, or the workspace's last save, is in the store.", ""},
 		{ReasonAvailable, MountMounted, nil, "The workspace can be mounted, and no Pod has it.", ""},
 		{ReasonNoOtherHome, MountSkipped, nil, "The mount has onlyWithOtherHome, and the Pod has no other home folder.", ""},
+		{ReasonOwnHome, MountSkipped, nil, "The sandbox keeps no $HOME of its own, because another request mounts one.", ""},
 		{ReasonUnmounting, MountUnmounting, nil, "The mount was removed, and the agent has not confirmed the unmount yet.", "Wait; if it lasts, run `node-mounts verify`."},
 		{ReasonWaitingForController, MountPending, nil, "No controller has reported on this version of the object.", "Check that the controllers run, and that the chart has controller.enabled and serves this namespace."},
 		{ReasonNoPods, MountPending, nil, "No running Pod that can receive mounts is selected.", "Check the name, and that the Pod runs and was created from a template that is prepared for mounts."},

@@ -86,6 +86,11 @@ type SandboxSpec struct {
 	// +optional
 	End SandboxEnd `json:"end,omitempty"`
 
+	// home configures the workspace in which a sandbox with idleTimeoutSeconds keeps its $HOME. The controller creates it,
+	// and mounts it at the target "agent", unless the Pod has a root filesystem or another mount there.
+	//
+	// +optional
+	Home SandboxHome `json:"home,omitzero"`
 	// podLabels are added to the Pod.
 	//
 	// +kubebuilder:validation:MinProperties=1
@@ -180,6 +185,10 @@ type SandboxStatus struct {
 	//
 	// +optional
 	CannotSleep Text `json:"cannotSleep,omitempty"`
+	// home is the name of the Workspace that keeps $HOME, which spec.mounts does not list.
+	//
+	// +optional
+	Home Text `json:"home,omitempty"`
 	// name is the name of agent-sandbox's Sandbox object.
 	//
 	// +optional

@@ -97,6 +97,9 @@ type WorkspaceTemplate struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Attempt int32 `json:"attempt,omitempty"`
+
+	// HomeOf is set only by [MountBinding.AddHome]. Such a template creates a workspace, and continues any.
+	HomeOf string `json:"-"`
 }
 
 // Revision is a branch, a tag or HEAD.
@@ -113,13 +116,17 @@ func (t *WorkspaceTemplate) HasBase() bool {
 
 // CanCreate reports whether the template asks for a missing workspace to be created. A name alone does not, because it
 // may be mistyped.
-func (t *WorkspaceTemplate) CanCreate() bool { return t.HasBase() || t.Size != nil || t.Temporary }
+func (t *WorkspaceTemplate) CanCreate() bool {
+	return t.HasBase() || t.Size != nil || t.Temporary || t.HomeOf != ""
+}
 
 // Continues reports whether the template can reuse a workspace with this spec: either the bases match, or the template
 // sets no base. A template that can create a workspace must also agree on whether the workspace is temporary, because
 // that decides whether the files are retained or purged.
 func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 	switch {
+	case t.HomeOf != "":
+		return true
 	case t.DiffersInLifetime(s):
 		return false
 	case t.Fork != nil:

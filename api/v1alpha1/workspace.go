@@ -191,6 +191,7 @@ type Text = string
 // +kubebuilder:validation:XValidation:rule=`(has(self.temporary) && self.temporary) == (has(oldSelf.temporary) && oldSelf.temporary)`,message="cannot change: to keep a temporary workspace, take a snapshot of it",fieldPath=".temporary"
 // +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: start another Workspace from a snapshot",fieldPath=".user"
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
+// +kubebuilder:validation:XValidation:rule=`has(self.homeOf) ? has(oldSelf.homeOf) && self.homeOf == oldSelf.homeOf : !has(oldSelf.homeOf)`,message="cannot change",fieldPath=".homeOf"
 // +kubebuilder:validation:XValidation:rule=`!has(oldSelf.abandon) || has(self.abandon) && self.abandon == oldSelf.abandon`,message="cannot be withdrawn",fieldPath=".abandon"
 // +kubebuilder:validation:XValidation:rule=`!self.?temporary.orValue(false) || !self.?fork.?persistent.orValue(false)`,message="a persistent fork cannot be temporary: omit one of the two",fieldPath=".temporary"
 type WorkspaceSpec struct {
@@ -229,6 +230,11 @@ type WorkspaceSpec struct {
 	//
 	// +optional
 	Temporary bool `json:"temporary,omitzero"`
+	// homeOf is set by the controller in the workspace that keeps a sandbox's $HOME, and names that sandbox's workdir. The
+	// workspace has no idle TTL of its own. It is deleted after the workdir, and is purged with it.
+	//
+	// +optional
+	HomeOf ObjectName `json:"homeOf,omitempty"`
 
 	// size is the space for changes to the base, from 16Mi to 4Ti. Defaults to the smaller of 4Gi and the policy rule's
 	// maxSize, or to the size of the workspace that a snapshot or fork was taken from. The size can be increased, even

@@ -22,7 +22,8 @@ func sandboxReasons() []pythonReason {
 	return []pythonReason{
 		{"NodeNotReady", "The node of the sandbox's Pod does not respond, or reports that it is not ready.", "Repeat the call once the node is back. If the node is lost, call take_over() as the error shows."},
 		{"SecretWithdrawn", "This sandbox object would wake or fork with a Secret that a later call has omitted or unmounted.", "Call create_sandbox() again with the mounts that the sandbox should have, or call this object's unmount() for that Secret."},
-		{"NotPromoted", "The winner has also changed a workspace other than the workdir, and the promotion does not include that one.", "Before you end the winner, call promote() with that workspace as target=. To promote only the workdir, pass its target=."},
+		{"NotPromoted", "The winner has also changed a workspace other than the workdir, and the promotion does not include that one.", "Before you end the winner, call promote() with that workspace, or a list, as target=. To promote only the workdir, pass its target=."},
+		{"NotRewound", "Another workspace of the sandbox has changed since the checkpoint, and the rewind does not include it.", "To rewind it too, pass all targets as a list in target=. To rewind only the workdir, pass its target=."},
 		{"CommandTimeout", "The command has not ended within its timeout, and was killed. The error's stdout and stderr contain its output so far.", "Pass a longer timeout=, or use commands.start() for a long command or a server."},
 		{"CommandInterrupted", "The sandbox's container or the connection was lost while a command ran. The command is not repeated.", "Check what the command has done before you repeat it. instance_id() shows whether the processes are gone."},
 		{"FileExists", "A call of the sandbox's files would replace a file or a directory, and has changed nothing.", "Pass another path. To replace a file, pass overwrite=True to a move or a copy, or omit create_only= from a write."},

@@ -25,11 +25,11 @@ type sandboxCreateOptions struct {
 	operationFlags
 	client.SandboxOptions
 	workspaces, secrets, mounts []string
-	size                        sizeflag.Flag
+	size, homeSize              sizeflag.Flag
 }
 
 func newSandboxCreate() *cobra.Command {
-	o := sandboxCreateOptions{size: sizeflag.Flag{Least: "16Mi", Most: "4Ti"}}
+	o := sandboxCreateOptions{size: sizeflag.Flag{Least: "16Mi", Most: "4Ti"}, homeSize: sizeflag.Flag{Least: "16Mi", Most: "4Ti"}}
 	cmd := &cobra.Command{
 		Use:   "create POOL",
 		Short: "Start a sandbox with mounts, or continue a workspace's sandbox",
@@ -44,7 +44,7 @@ spec.mounts as YAML, such as a workspace that starts from a repository.`,
     --mount '{target: app, workspace: {name: app, template: {git: {url: https://github.com/acme/app, commit: main}}}}'`,
 		Args: cmdline.ArgsBetween(1, 1, "a POOL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.Pool = args[0]
+			o.Pool, o.Home.Size = args[0], o.homeSize.Size
 			if err := o.parseMounts(); err != nil {
 				return cmdline.Usage(err, "")
 			}
@@ -62,6 +62,8 @@ spec.mounts as YAML, such as a workspace that starts from a repository.`,
 	checkDuration(cmd, "idle-timeout", time.Second, maxAPIDuration)
 	f.DurationVar(&o.Lifetime, "lifetime", client.DefaultLifetime, "end a sandbox without an idle timeout after so long")
 	checkDuration(cmd, "lifetime", time.Second, maxAPIDuration)
+	f.Var(&o.homeSize, "home-size", "size of the workspace that keeps $HOME, with --idle-timeout (default: 1Gi)")
+	f.BoolVar(&o.Home.Disabled, "no-home", false, "let sleep delete $HOME")
 	f.BoolVar(&o.Replace, "replace", false, "end the Pod of a running sandbox that has other mounts")
 	o.addSandboxFlags(cmd)
 	return cmd

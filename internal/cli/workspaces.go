@@ -32,6 +32,7 @@ func newWorkspaces() *cobra.Command {
 		Short: "List workspaces, of all users or of one",
 		Long: `workspaces lists the workspaces of a namespace, with their users and the time of their last use.
 It also shows which are temporary, the parent of each fork, and how many forks each parent has.
+Only -o wide lists the workspaces that keep the $HOME of sandboxes.
 
 --user selects those that a service has created for that user, and --author those that someone
 has created with their own account. The two are different users, even with the same name.`,
@@ -70,6 +71,9 @@ func (o *workspacesOptions) run(ctx context.Context, op *operation) error {
 	}
 	if o.policy != "" {
 		found = slices.DeleteFunc(found, func(w v1alpha1.Workspace) bool { return w.Spec.PolicyName() != o.policy })
+	}
+	if op.format != printer.Wide {
+		found = slices.DeleteFunc(found, func(w v1alpha1.Workspace) bool { return w.IsHome() })
 	}
 	if op.format.IsStructured() {
 		return printer.WriteDocument(op.out, op.format, append([]v1alpha1.Workspace{}, found...))

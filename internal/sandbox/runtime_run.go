@@ -63,8 +63,9 @@ mounted. The Python client prefixes each command with this.
 
 The keys of all mounted Secrets become environment variables, except for those that
 cannot be one. sandboxd's files are confined to the mount --workdir. If $HOME is in the
-volume but not mounted, a scratch directory replaces it. Background processes keep
-running after the shell's exit, and their later output is discarded.
+volume but not mounted, the workspace that keeps $HOME or else a scratch directory
+replaces it. Background processes keep running after the shell's exit, and their later
+output is discarded.
 
 In the root image, the command gets the ENV and the USER of the root's image. If the root
 is the workdir, it starts in that image's WORKDIR.`,
@@ -346,17 +347,10 @@ func (c runtimeCommand) scratchDir(name string) (string, error) {
 // variables returns what the command gets besides sandboxd's environment. Of equal keys, that of the last target wins.
 func (c runtimeCommand) variables(as account, status statusfile.Status) (map[string]string, error) {
 	variables := map[string]string{}
-	home := os.Getenv("HOME")
-	isInVolume := strings.HasPrefix(home, c.volume+"/")
-	if isInVolume && !isInTargets(home, c.volume, status.Mounted) {
-		dir, err := c.scratchDir("home")
-		if err == nil && as.Uid != os.Getuid() {
-			err = os.Chown(dir, as.Uid, as.Gid)
-		}
-		if err != nil {
-			return nil, err
-		}
-		variables["HOME"] = dir
+	if home, err := c.prepareHome(as, status); err != nil {
+		return nil, err
+	} else if home != "" {
+		variables["HOME"] = home
 	}
 	for _, target := range status.Secrets {
 		keys, err := readSecret(filepath.Join(c.volume, target))

@@ -126,6 +126,21 @@ func TestACommandOfTheRuntimeGetsTheMountsAndTheKeysOfItsMoment(t *testing.T) {
 	}
 }
 
+func TestOnlyAKeptHomeHasItsCachesOnThePodsDisk(t *testing.T) {
+	for _, c := range []struct{ kept, variable, home, saved string }{
+		{kept: "agent", variable: "agent", home: "agent", saved: "0"},
+		{kept: "agent", variable: "unmounted", home: "agent", saved: "0"},
+		{kept: "agent", variable: "ada", home: "ada", saved: "2"},
+		{variable: "agent", home: "agent", saved: "2"},
+	} {
+		volume := volumeWith(t, statusfile.Status{Mounted: []string{"ada", "agent"}, Home: c.kept})
+		must(t, os.Mkdir(volume+"/"+c.home, 0o755))
+		const script = `mkdir -p ~/.cache/pip ~/.npm && touch ~/.cache/pip/a ~/.npm/b && echo "$HOME" $(find ~ -type f | wc -l)`
+		env := []string{"NODE_MOUNTS_VOLUME=" + volume, "NODE_MOUNTS_STATE_DIR=" + t.TempDir(), "NODE_MOUNTS_COMMAND=" + script, "HOME=" + volume + "/" + c.variable}
+		startProcess(t, volume, env, "runtime", "run").exits(0, volume+"/"+c.home+" "+c.saved+"\n")
+	}
+}
+
 func TestACommandIsFollowedByItsTimeoutAndItsFullCopies(t *testing.T) {
 	volume, state := volumeWith(t, statusfile.Status{Mounted: []string{"app"}}), t.TempDir()
 	must(t, os.Mkdir(volume+"/app", 0o755))

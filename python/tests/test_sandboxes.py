@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from agent import read_head, workspace_directory
 from cluster import NAMESPACE, Cluster, Json, adas, built, until
 from k8s_agent_sandbox.models import SandboxdInClusterConnectionConfig
 from kubernetes import config
@@ -161,7 +162,8 @@ def test_the_forks_of_a_crashed_run_are_deleted_by_their_label(
     assert sorted(successor.list_all_sandboxes(label_selector=f"run={warm.name}", include_asleep=True)) == names
     assert sorted(successor.delete_sandboxes(f"run={warm.name}")) == names
     assert successor.list_all_sandboxes(include_asleep=True) == [bystander.claim_name]
-    assert sorted(workspaces_of(served, warm)) == sorted([adas(warm.name), adas(f"{warm.name}-other")])
+    kept = [warm.name, parent.home, f"{warm.name}-other"]
+    assert sorted(workspaces_of(served, warm)) == sorted(map(adas, kept))
 
 
 def test_forks_wait_for_a_mount_that_a_node_retries(
@@ -279,10 +281,11 @@ def test_the_cli_and_python_share_a_sandbox(served: Cluster, sandboxes: Any, war
         wake(sandbox)
     assert warm.claims() == []
     run("wake", warm.name)
-    assert [list(agent.granted()) for agent in warm.agents.values()] == [["app"]]
+    assert [sorted(agent.granted()) for agent in warm.agents.values()] == [["agent", "app"]]
 
     assert run("delete", "--selector=run=7") == [sandbox.claim_name]
-    assert (run("list"), warm.claims(), workspaces_of(served, warm)) == ([], [], [adas(warm.name)])
+    assert (run("list"), warm.claims()) == ([], [])
+    assert workspaces_of(served, warm) == [adas(sandbox.home), adas(warm.name)]
 
 
 @pytest.mark.parametrize("client", ["python", "cli"])
@@ -300,3 +303,48 @@ def test_deleting_the_workdir_by_force_ends_its_sandbox(
     with pytest.raises(NodeMountsError, match="WorkspaceNotFound"):
         wake(sandbox)
     assert (warm.claims(), workspaces_of(served, warm)) == ([], [])
+
+
+def homes(cluster: Cluster, warm: WarmPool) -> list[Json]:
+    return [o for o in cluster.objects("workspaces") if o["spec"].get("homeOf") == adas(warm.name)]
+
+
+def test_a_sandbox_that_sleeps_keeps_its_home(served: Cluster, sandboxes: Any, mounts: Client, warm: WarmPool) -> None:
+    sandbox = start(sandboxes, warm, idle_timeout=3600)
+    [home], [agent] = homes(served, warm), warm.agents.values()
+    assert (sorted(agent.granted()), home["status"]["size"]) == (["agent", "app"], "1Gi")
+    assert adas(sandbox.home) == home["metadata"]["name"]
+    assert sandbox.home not in [workspace.name for workspace in mounts.workspaces(user="ada")]
+
+    start(sandboxes, warm, keep_home=False)  # applies to the next Pod
+    assert sorted(agent.granted()) == ["agent", "app"]
+    sandbox.suspend()
+    wake(sandbox)
+    assert ([list(agent.granted()) for agent in warm.agents.values()], sandbox.home) == ([["app"]], None)
+
+
+def test_another_request_for_the_target_of_home_wins(served: Cluster, sandboxes: Any, warm: WarmPool) -> None:
+    sandbox = start(sandboxes, warm, idle_timeout=3600)
+    [agent], spec = warm.agents.values(), served.objects()[0]["spec"]
+    own = {"policy": spec["policy"], "user": "ada", "pods": spec["pods"], "mounts": [Empty("agent").to_dict()]}
+    served.call("POST", served.path("mountbindings"), served.objects()[0] | {"metadata": {"name": "own"}, "spec": own})
+    until(lambda: "workspace" not in agent.granted().get("agent", ["workspace"]))
+    path = served.path("mountbindings", sandbox.claim_name)
+    until(lambda: [m["state"] for m in served.call("GET", path)["status"]["mounts"]] == ["Skipped", "Mounted"])
+
+
+@pytest.mark.parametrize("way", ["purged", "temporary", "purged later"])
+def test_home_is_purged_with_its_workdir(
+    served: Cluster, sandboxes: Any, mounts: Client, warm: WarmPool, way: str
+) -> None:
+    workdir = Workspace("app", warm.name, size="16Mi", temporary=way == "temporary")
+    sandbox = sandboxes.create_sandbox(warm.name, mounts=[workdir], idle_timeout=3600)
+    sandbox.suspend()
+    directory = workspace_directory(served, sandbox.home)
+    mounts.delete_workspace(warm.name, retain=way == "purged later", user="ada")
+    if way == "purged later":
+        assert not read_head(directory).get("purged")
+        until(lambda: any(r.name == warm.name for r in mounts.retained()))
+        mounts.purge(next(r for r in mounts.retained() if r.name == warm.name))
+        until(lambda: not homes(served, warm))
+    assert (homes(served, warm), read_head(directory)["purged"]) == ([], True)

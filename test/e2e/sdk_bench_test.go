@@ -152,7 +152,7 @@ copies of the packages, in which every file differs. It is compared with the col
 // wakeTimes is the output of testdata/sdk/wake_times.py.
 type wakeTimes struct {
 	Files, Bytes int64
-	Calls        struct{ SameNode, NewNode, Return, FirstFork, Fork, ColdPod, Resume callCosts }
+	Calls        struct{ SameNode, WithoutHome, NewNode, Return, FirstFork, Fork, ColdPod, Resume callCosts }
 }
 
 // TestWakesAreMeasured is `make bench BENCH=Wake`, which draws the README's chart.
@@ -169,7 +169,7 @@ func TestWakesAreMeasured(t *testing.T) {
 		t.Fatalf("a wake downloaded only %d bytes, so its node was not new", least)
 	}
 	r.printf(`
-From the call until the first command's output, on two nodes. The sandbox has a key, and a workspace with
+From the call until the first command's output, on two nodes. The sandbox has a key, its $HOME, and a workspace with
 [real Python packages](../e2e/testdata/sdk/packages.txt): %d files with %.0f MB, in MinIO at %d ms per request. Each of %d turns
 has a new workspace, and each call follows a change of one line. A wake is a command to
 [a sleeping sandbox](../../docs/guides/sandbox-sdk.md), and a fork includes its save. Both take a warm Pod, which the pool
@@ -184,12 +184,13 @@ All are medians; times are in milliseconds (minimum to maximum). The requests an
 		return results.Median(call, costs.Took)
 	}
 	ours := []results.Bar{
-		row("wake on the same node", calls.SameNode, ""),
+		row("wake on the same node", calls.SameNode, "0.25 times"),
 		row("wake on a new node", calls.NewNode, "0.75 times"),
 		row("return to a node, after a change elsewhere", calls.Return, "under 1 MB"),
 		row("first fork, on its parent's node", calls.FirstFork, "0.75 times, under 1 MB"),
 		row("fork after the next turn", calls.Fork, "0.5 times, under 1 MB"),
 	}
+	row("wake on the same node, with keep_home=False", calls.WithoutHome, "0.25 times")
 	others := []results.Bar{
 		row("cold Pod, without any files", calls.ColdPod, ""),
 		row("agent-sandbox's resume of a minimal Pod, without any files", calls.Resume, ""),

@@ -128,6 +128,7 @@ func (w rootWorld) sandboxesHaveTheirUsersMounts(t *testing.T) {
 	t.Run("runc", func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants", "",
 			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request "+
+				"test_home.py::test_home_survives_sleep_and_forks_inherit_it "+
 				"test_input.py::test_blocking_commands_take_input -k 'not the_page_works and not the_clients_mounts'",
 			"test_defaults.py -k 'asyncio and (a_path or only_what or another_pod)'",
 			"test_hints.py -k 'asyncio and own_errors'")
@@ -146,8 +147,8 @@ func (w rootWorld) sandboxesHaveTheirUsersMounts(t *testing.T) {
 func TestTheSDKsSandboxesSurviveFailures(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants", "",
-		"test_input.py", "test_defaults.py", "test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py", "test_forks.py",
-		"test_hints.py", "test_features.py")
+		"test_home.py", "test_input.py", "test_defaults.py", "test_sharing.py", "test_sleep.py", "test_processes.py", "test_failures.py", "test_causes.py",
+		"test_forks.py", "test_hints.py", "test_features.py")
 	t.Run("Git", w.testGitPage)
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }
@@ -185,6 +186,6 @@ func TestSandboxesReturnToTheNodeWithTheirFiles(t *testing.T) {
 func TestTheSDKsSandboxesWorkUnderGVisor(t *testing.T) {
 	w := newRootWorld(t)
 	w.pytestInNewPool(t, "assistants-in-gvisor", "runtimeClassName: "+gvisor,
-		"test_input.py", "test_defaults.py", "test_causes.py", "test_sleep.py", "test_failures.py", "test_forks.py", "test_processes.py", "test_features.py")
+		"test_home.py", "test_input.py", "test_defaults.py", "test_causes.py", "test_sleep.py", "test_failures.py", "test_forks.py", "test_processes.py", "test_features.py")
 	keyIsOnlyInSecrets(t, guideUser{w: w.world}, w.disk, w.userKey)
 }

@@ -1197,6 +1197,68 @@ spec:
                     maxItems: 256
                     type: array
                     x-kubernetes-list-type: atomic
+                  home:
+                    description: |-
+                      home configures the workspace in which a sandbox with idleTimeoutSeconds keeps its $HOME. The controller creates it,
+                      and mounts it at the target "agent", unless the Pod has a root filesystem or another mount there.
+                    minProperties: 1
+                    properties:
+                      disabled:
+                        description: disabled leaves $HOME on the disk of the next
+                          Pod, so that sleep deletes it.
+                        type: boolean
+                      fork:
+                        description: fork is a checkpoint of another sandbox's $HOME,
+                          from which that of a new sandbox starts.
+                        properties:
+                          checkpoint:
+                            description: |-
+                              checkpoint is the number of a checkpoint in that Workspace's history. To fork the present state of a mounted
+                              workspace, request a save first.
+                            format: int64
+                            maximum: 9007199254740991
+                            minimum: 1
+                            type: integer
+                          digest:
+                            description: digest is optional. It must match the checkpoint's
+                              digest, or the fork fails.
+                            maxLength: 71
+                            minLength: 71
+                            pattern: ^sha256:[0-9a-f]{64}$
+                            type: string
+                          persistent:
+                            description: |-
+                              persistent keeps the fork like any other workspace: it has no idle TTL by default, its files are retained when it
+                              is deleted, and backups include it. Without this field, the fork is temporary. The CLI and the clients set it for
+                              a fork that their caller has named.
+                            type: boolean
+                          workspace:
+                            description: |-
+                              workspace is the name of a Workspace in this namespace with the same user and policy. That Workspace may itself
+                              be a fork.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must be the name of an object: lower-case
+                                letters, digits, ''-'' and ''.'''
+                              rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                        required:
+                        - checkpoint
+                        - workspace
+                        type: object
+                      size:
+                        description: size is the workspace's minimum size, from 16Mi
+                          to 4Ti. Defaults to the smaller of 1Gi and the policy rule's
+                          maxSize.
+                        maxLength: 32
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be from 16Mi to 4Ti, in Mi, Gi, Ti, M, G or
+                            T without a B, such as 500Mi or 1.5Gi
+                          rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') &&
+                            !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
+                    type: object
                   idleTimeoutSeconds:
                     description: idleTimeoutSeconds is for how long each use keeps
                       the sandbox awake. Such a sandbox may mount no plain copy.
@@ -1461,7 +1523,7 @@ spec:
                       type: string
                     state:
                       description: state is Pending, Mounted, Failed (until its cause
-                        is removed), Skipped (by onlyWithOtherHome) or Unmounting.
+                        is removed), Skipped (see the reason) or Unmounting.
                       enum:
                       - Pending
                       - Mounted
@@ -1592,6 +1654,12 @@ spec:
                     description: hasRun is true once the sandbox has been Running.
                       Until then, a failed start deletes the object after a minute.
                     type: boolean
+                  home:
+                    description: home is the name of the Workspace that keeps $HOME,
+                      which spec.mounts does not list.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
                   moves:
                     description: moves is how many Pods the present start has left,
                       because they were not ready or their node could not mount.

@@ -383,6 +383,17 @@ spec:
                     minimum: 1
                     type: integer
                 type: object
+              homeOf:
+                description: |-
+                  homeOf is set by the controller in the workspace that keeps a sandbox's $HOME, and names that sandbox's workdir. The
+                  workspace has no idle TTL of its own. It is deleted after the workdir, and is purged with it.
+                maxLength: 253
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'must be the name of an object: lower-case letters, digits,
+                    ''-'' and ''.'''
+                  rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
               idleTTLSeconds:
                 description: |-
                   idleTTLSeconds deletes the workspace after it has been unused for this long. The time counts from
@@ -660,6 +671,10 @@ spec:
                 the base is the same in every Pod
               rule: (!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image)
                 || !self.image.reference.contains('$('))
+            - fieldPath: .homeOf
+              message: cannot change
+              rule: 'has(self.homeOf) ? has(oldSelf.homeOf) && self.homeOf == oldSelf.homeOf
+                : !has(oldSelf.homeOf)'
             - fieldPath: .abandon
               message: cannot be withdrawn
               rule: '!has(oldSelf.abandon) || has(self.abandon) && self.abandon ==

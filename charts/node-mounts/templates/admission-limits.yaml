@@ -97,6 +97,9 @@ spec:
   matchConditions:
     - name: is-in-the-restricted-namespace
       expression: params.metadata.name == request.namespace
+    # A sandbox's $HOME counts as one with its workdir, which may be the last object that fits.
+    - name: is-not-a-home-from-the-controller
+      expression: '!has(dyn(object).spec.homeOf) || !authorizer.group("mounts.datalayer.io").resource("mountpolicies").check("provision").allowed()'
   variables:
     - name: spec
       expression: dyn(object).spec

@@ -15,6 +15,7 @@ const prefixPattern = `u--[-.a-z0-9]+?\.[0-9a-f]{24}\.`
 
 const (
 	escapeMark = "e--"
+	homeMark   = "h--"
 	dnsLabel   = `[a-z0-9]([-a-z0-9]*[a-z0-9])?`
 )
 
@@ -52,6 +53,14 @@ func Prefix(policy, user string) string {
 	digest := sha256.Sum256([]byte(user))
 	return fmt.Sprintf("u--%s.%x.", policy, digest[:12])
 }
+
+// Home returns the name of a workspace that keeps a sandbox's $HOME. prefix is a result of Prefix.
+func Home(prefix, sandbox string) string {
+	return fmt.Sprintf("%s%s%.16x", prefix, homeMark, sha256.Sum256([]byte(sandbox)))
+}
+
+// IsHome reports whether a name looks like a result of Home.
+func IsHome(name string) bool { return strings.HasPrefix(Plain(name), homeMark) }
 
 // Split returns the prefix of an object's name, or "", and the name that its user has chosen.
 func Split(name string) (prefix, plain string) {

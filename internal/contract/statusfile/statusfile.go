@@ -40,6 +40,8 @@ type Status struct {
 	ChangesLost map[string]grant.Loss `json:"changes_lost,omitempty"`
 	// Rewound has the last rewind of each mounted target that is a workspace which has been rewound.
 	Rewound map[string]Rewind `json:"rewound,omitempty"`
+	// Home is the mounted target at which the controller keeps a sandbox's $HOME, or "".
+	Home string `json:"home,omitempty"`
 	// Root identifies the filesystem that can be the root (package rootfs), or is "". A resize does not change it.
 	Root string `json:"root,omitempty"`
 	// Unreserved says why the Pod lacks the disk space that it has asked to reserve, and so must not start.

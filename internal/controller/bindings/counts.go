@@ -14,13 +14,13 @@ import (
 const allAuthors = "authors"
 
 // ownerKeys indexes an object by its user's ID, and also by allAuthors if that user is an author.
-// A sandbox counts as one with the workdir that it is named after.
+// A sandbox and its $HOME count as one with the workdir that they are named after.
 func ownerKeys(o client.Object) []string {
 	if b, isBinding := o.(*v1alpha1.MountBinding); isBinding && b.Workdir() != "" && b.Name == v1alpha1.SandboxName(b.Spec.Access, b.Workdir()) {
 		return nil
 	}
 	switch owner := ownerOf(o); {
-	case owner.UserName() == "":
+	case owner.UserName() == "", isHome(o):
 		return nil
 	case owner.Author != nil:
 		return []string{owner.UserID(), allAuthors}

@@ -178,6 +178,10 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desiredStat
 			}
 			spec.permission.pending = cmp.Or(spec.permission.pending, homesPending)
 		}
+		if owner := targetOwners[spec.Target]; owner != "" && spec.KeepsHome() {
+			desired.problems = append(desired.problems, spec.postponed(v1alpha1.ReasonOwnHome, "$HOME comes from "+owner))
+			continue
+		}
 		desired.required[spec.request] = append(desired.required[spec.request], spec.Target)
 		if s.addMount(ctx, pod, spec, targetOwners, &desired) {
 			targetOwners[spec.cleaned.Target] = spec.describeOwner(spec.cleaned.Target)
@@ -277,6 +281,9 @@ func (d desiredState) withMissing(entries []grant.Mount) []grant.Mount {
 // rank is 0 if the Pod has the spec's target from its object, and 1 otherwise. Editing an older object must not
 // redirect what a user writes to a target.
 func (spec mountSpec) rank(granted []grant.Mount) int {
+	if spec.KeepsHome() { // any other mount there wins
+		return 2
+	}
 	if slices.ContainsFunc(granted, func(m grant.Mount) bool { return m.Target == spec.Target && m.UID == spec.object.Origin() }) {
 		return 0
 	}

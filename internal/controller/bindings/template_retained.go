@@ -48,14 +48,26 @@ func (s *shared) checkRetainedPolicy(t template) error {
 func (s *shared) newSpec(t template) v1alpha1.WorkspaceSpec {
 	spec := s.continuedSpec(t)
 	if spec == nil {
-		return t.Spec(t.object.Spec.Access)
+		return s.withLifetimeOfWorkdir(t, t.Spec(t.object.Spec.Access))
 	}
-	spec.FromTemplate = true
+	spec.FromTemplate, spec.HomeOf = true, t.HomeOf
 	t.applySettings(spec)
 	if isLarger(t.Size, spec.Size) {
 		spec.Size = t.Size
 	}
 	return *spec
+}
+
+// withLifetimeOfWorkdir makes the spec of a new $HOME temporary if its workdir is, and returns any other as it is.
+func (s *shared) withLifetimeOfWorkdir(t template, spec v1alpha1.WorkspaceSpec) v1alpha1.WorkspaceSpec {
+	spec.HomeOf = t.HomeOf
+	if workdir := s.cachedWorkspace(t.object.Namespace, t.HomeOf); workdir != nil {
+		spec.Temporary = workdir.Spec.IsTemporary()
+		if spec.Fork != nil {
+			spec.Fork.Persistent = !spec.Temporary
+		}
+	}
+	return spec
 }
 
 // applySettings gives a spec that the template continues the template's save interval, TTL, history, location and Secret.

@@ -197,7 +197,7 @@ func (r *templateReconciler) take(ctx context.Context, step templateStep, t temp
 
 // create creates the Workspace without an owner, so that it outlives the MountBinding.
 func (r *templateReconciler) create(ctx context.Context, t template, progress *templateProgress) error {
-	if err := r.checkObjectLimits(ctx, t.object); err != nil {
+	if err := r.checkObjectLimits(ctx, t.object); err != nil && t.HomeOf == "" {
 		return err
 	}
 	w := &v1alpha1.Workspace{

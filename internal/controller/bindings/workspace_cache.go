@@ -18,6 +18,7 @@ import (
 type idleWorkspace struct {
 	metav1.ObjectMeta
 	owner   v1alpha1.Access
+	isHome  bool
 	content string // a workspaceContent as JSON
 }
 
@@ -31,7 +32,7 @@ func (*idleWorkspace) GetObjectKind() schema.ObjectKind { return schema.EmptyObj
 
 // DeepCopyObject implements runtime.Object.
 func (w *idleWorkspace) DeepCopyObject() runtime.Object {
-	return &idleWorkspace{ObjectMeta: *w.DeepCopy(), owner: *w.owner.DeepCopy(), content: w.content}
+	return &idleWorkspace{ObjectMeta: *w.DeepCopy(), owner: *w.owner.DeepCopy(), isHome: w.isHome, content: w.content}
 }
 
 // compactWorkspace is the cache transform for Workspaces. It drops the parts of the status that only inform users, and
@@ -53,7 +54,7 @@ func compactWorkspace(o any) (any, error) {
 		return w, nil
 	}
 	content, _ := json.Marshal(workspaceContent{&w.Spec, &w.Status}) // cannot fail for these types
-	return &idleWorkspace{ObjectMeta: w.ObjectMeta, owner: w.Spec.Access, content: string(content)}, nil
+	return &idleWorkspace{ObjectMeta: w.ObjectMeta, owner: w.Spec.Access, isHome: w.IsHome(), content: string(content)}, nil
 }
 
 // expand returns the Workspace, or a placeholder if it cannot be decoded again. That happens to a time that its zone
@@ -84,4 +85,15 @@ func ownerOf(o any) v1alpha1.Access {
 		return w.owner
 	}
 	return access.Of(o)
+}
+
+// isHome reports whether a cached object is the workspace that keeps a sandbox's $HOME.
+func isHome(o any) bool {
+	switch w := o.(type) {
+	case *idleWorkspace:
+		return w.isHome
+	case *v1alpha1.Workspace:
+		return w.IsHome()
+	}
+	return false
 }

@@ -149,7 +149,13 @@ func SnapshotExpiry(s *v1alpha1.MountSnapshot) time.Time {
 // IdleExpiry returns the end of a workspace's idle TTL, or the zero time for never. The time before the object got its
 // directory does not count, so a restored workspace gets its whole TTL. If head is the zero value, the result may be
 // too early, but is never too late.
+//
+// A sandbox's $HOME expires once its workdir is gone. The result is then the end of the time that a restore has to
+// bring both back.
 func IdleExpiry(w *v1alpha1.Workspace, head records.Record) time.Time {
+	if w.Spec.HomeOf != "" {
+		return w.CreationTimestamp.Add(time.Minute)
+	}
 	if w.Spec.IdleTTL() == 0 {
 		return time.Time{}
 	}

@@ -50,7 +50,7 @@ func (c *Catalog) AddInformers(add AddInformer) (err error) {
 	return nil
 }
 
-// summaryResource keeps a Summary of each object, and indexes those that name a Node.
+// summaryResource keeps a Summary of each object, and indexes those that name a Node or a workdir.
 func summaryResource(name string, example client.Object) informers.Resource {
 	watched := informers.Custom(name, example)
 	watched.Transform = func(o any) (any, error) {
@@ -59,14 +59,21 @@ func summaryResource(name string, example client.Object) informers.Resource {
 		}
 		return o, nil
 	}
-	watched.Index = func(o client.Object) []string {
-		if node := o.(*Summary).Node; node != "" {
-			return []string{node}
+	watched.Index = func(o client.Object) (keys []string) {
+		s := o.(*Summary)
+		if s.Node != "" {
+			keys = append(keys, s.Node)
 		}
-		return nil
+		if s.HomeOf != "" {
+			keys = append(keys, HomeKey(s.HomeOf))
+		}
+		return keys
 	}
 	return watched
 }
+
+// HomeKey finds the workspaces whose spec.homeOf is workdir. No Node has such a name.
+func HomeKey(workdir string) string { return "homeOf:" + workdir }
 
 // retainedDataResource keeps only those annotations of a RetainedData that are requests.
 func retainedDataResource() informers.Resource {

@@ -34,6 +34,8 @@ type Summary struct {
 
 	// Writer and Node are the ID and the node of the writer that holds a workspace's lock.
 	Writer, Node string
+	// HomeOf is a workspace's spec.homeOf.
+	HomeOf string
 	// Workspace is the workspace that a snapshot in progress is being taken of.
 	Workspace string
 
@@ -108,7 +110,9 @@ func Summarize(o v1alpha1.Checked) *Summary {
 func (s *Summary) describeWorkspace(w *v1alpha1.Workspace) {
 	isRequested := w.Spec.SaveRequest > w.Status.SaveRequest || w.HasRewindRequest() || w.HasDropHistoryRequest()
 	s.IsPending = isRequested || w.ReadyCondition().Reason == v1alpha1.ReasonWaitingForController
-	s.ExpiresAt = IdleExpiry(w, records.Record{})
+	if s.HomeOf = w.Spec.HomeOf; s.HomeOf == "" {
+		s.ExpiresAt = IdleExpiry(w, records.Record{})
+	}
 	s.Writer, s.Node = w.Status.Writer, w.Status.NodeName
 	s.MayAdopt = !w.Prepared()
 	s.SetAside = v1alpha1.SetAsideIDs(w)

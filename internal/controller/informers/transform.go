@@ -45,7 +45,7 @@ func keepAnnotations(annotations []string) toolscache.TransformFunc {
 }
 
 // StripMetadata is a transform that drops the metadata with which an object's author could fill the cache. An
-// update of the status subresource ignores those fields.
+// update of the status subresource ignores those fields. A sandbox gets the mount of its $HOME.
 func StripMetadata(o any) (any, error) {
 	object, ok := o.(client.Object)
 	if !ok {
@@ -55,6 +55,7 @@ func StripMetadata(o any) (any, error) {
 	binding, isBinding := o.(*v1alpha1.MountBinding)
 	if isBinding && binding.Spec.Sandbox != nil { // its claim gets its labels, and only awake sandboxes are cached
 		binding.ManagedFields = nil
+		binding.AddHome()
 		return o, nil
 	}
 	object.SetAnnotations(nil)

@@ -157,7 +157,11 @@ func (r *Reconciler) takeStep(ctx context.Context, f *facts) (err error) {
 	case refuseTransfer:
 		r.Warn(f.currentRetainedData(), v1alpha1.ReasonAdoptionNotAllowed,
 			"another cluster may still use the data: only if that cluster will never use this store again, set the annotation "+v1alpha1.StoppedClusterAnnotation+" to its UID")
-	case purge, cleanTombstone:
+	case purge:
+		if err = r.purgeHomeOfRetained(ctx, *dir); err == nil {
+			err = r.purge(ctx, dir, f.namespace)
+		}
+	case cleanTombstone:
 		err = r.purge(ctx, dir, f.namespace)
 	case refusePurge:
 		r.Warn(f.currentRetainedData(), v1alpha1.ReasonAdoptionNotAllowed, "the data may be another cluster's, or a newer release has written it, so this controller does not purge it")

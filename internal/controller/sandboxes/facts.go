@@ -68,7 +68,7 @@ func Advances(o *v1alpha1.MountBinding, next v1alpha1.MountBindingStatus) bool {
 	}
 	before, after := o.Status.Sandbox, next.Sandbox
 	isSameStage := before.Phase == after.Phase && before.WakeRequest == after.WakeRequest && o.Status.Claim == next.Claim
-	return !isSameStage || before.Failure.Reason != after.Failure.Reason
+	return !isSameStage || before.Failure.Reason != after.Failure.Reason || before.Home != after.Home
 }
 
 // mayNeedClaim reports whether a plan can end with a new claim.

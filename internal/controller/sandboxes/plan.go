@@ -70,6 +70,7 @@ func makePlan(f Facts) plan {
 		return p.plan
 	}
 	p.describePod()
+	p.describeHome()
 	p.spreadTakeovers()
 	p.followRequests()
 	// Each step can enter the phase of a later one.
@@ -197,6 +198,14 @@ func (p *planner) describePod() {
 	}
 }
 
+// describeHome records what [v1alpha1.MountBinding.AddHome] has decided, in the same status as the wake request.
+func (p *planner) describeHome() {
+	p.state.Home = ""
+	if i := slices.IndexFunc(p.Object.Spec.Mounts, v1alpha1.Mount.KeepsHome); i >= 0 {
+		p.state.Home = p.Object.Spec.Mounts[i].Workspace.Name
+	}
+}
+
 // spreadTakeovers takes all of the sandbox's workspaces from a Pod from which one has been taken over. The sandbox could
 // otherwise neither continue nor get another Pod.
 func (p *planner) spreadTakeovers() {
@@ -256,6 +265,9 @@ func (p *planner) isPast(t time.Time) bool {
 
 // note records a failure. One with the same reason keeps its time.
 func (p *planner) note(failure v1alpha1.SandboxFailure) {
+	if failure.Target == v1alpha1.HomeTarget && p.state.Home != "" {
+		failure.Message = "a workspace keeps $HOME through sleep, unless the caller opts out: " + failure.Message
+	}
 	failure.Message = fmt.Sprintf("%.*s", v1alpha1.MaxStatusMessage, failure.Message)
 	failure.Since = metav1.NewMicroTime(p.now)
 	if failure.Reason == p.state.Failure.Reason {

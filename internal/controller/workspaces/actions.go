@@ -237,7 +237,11 @@ func (r *reconciler) expire(ctx context.Context, w *v1alpha1.Workspace, head rec
 	if w.Spec.IsTemporary() {
 		outcome = "it is temporary, so its files are purged"
 	}
-	r.Inform(w, v1alpha1.EventExpired, fmt.Sprintf("deleted after %s without use: %s", w.Spec.IdleTTL(), outcome))
+	cause := fmt.Sprintf("%s without use", w.Spec.IdleTTL())
+	if w.Spec.HomeOf != "" {
+		cause = "its workdir " + w.Spec.HomeOf
+	}
+	r.Inform(w, v1alpha1.EventExpired, fmt.Sprintf("deleted after %s: %s", cause, outcome))
 	return nil
 }
 

@@ -53,6 +53,7 @@ func bindingResource() informers.Resource {
 		if !isBinding {
 			return o, nil
 		}
+		binding.AddHome()
 		stripped := &v1alpha1.MountBinding{ObjectMeta: catalog.MinimalMetadata(binding)}
 		for _, m := range binding.Spec.Mounts {
 			if m.Workspace == nil {
@@ -75,7 +76,8 @@ func bindingResource() informers.Resource {
 func (r *reconciler) expiredWorkspacesOf(o client.Object) (requests []ctrl.Request) {
 	for _, name := range workspacesOf(o) {
 		w := r.Summary(records.KindWorkspace, o.GetNamespace(), name)
-		if !w.ExpiresAt.IsZero() && !r.Clock.Now().Before(w.ExpiresAt) {
+		isPastTTL := !w.ExpiresAt.IsZero() && !r.Clock.Now().Before(w.ExpiresAt)
+		if isPastTTL || r.lacksWorkdir(w.Namespace, w.HomeOf) {
 			requests = append(requests, workers.RequestFor(w))
 		}
 	}
@@ -133,6 +135,9 @@ func (r *reconciler) findInKind(ctx context.Context, w *v1alpha1.Workspace, kind
 			}
 			if err := decode.ObjectOrPlaceholder(text, o); err != nil {
 				return "", err
+			}
+			if binding, isBinding := o.(*v1alpha1.MountBinding); isBinding {
+				binding.AddHome()
 			}
 			if slices.Contains(workspacesOf(o), w.Name) {
 				return o.GetName(), nil

@@ -59,6 +59,8 @@ type facts struct {
 	// dependent describes an object that needs the workspace. isPastTTL is true if one was looked for.
 	dependent string
 	isPastTTL bool
+	// hasWorkdir is true if the workspace is a sandbox's $HOME, and the workdir exists.
+	hasWorkdir bool
 
 	// failedMount is the zero value unless a MountBinding of the owner cannot mount the workspace.
 	failedMount v1alpha1.MountStatus
@@ -158,6 +160,9 @@ func (r *reconciler) readRecovered(ctx context.Context, w *v1alpha1.Workspace, f
 
 // readDependent looks for an object that needs an unmounted workspace, if the workspace's TTL has ended.
 func (r *reconciler) readDependent(ctx context.Context, w *v1alpha1.Workspace, f *facts) (err error) {
+	if f.hasWorkdir, err = r.hasWorkdir(ctx, w); f.hasWorkdir || err != nil {
+		return err
+	}
 	expiry := catalog.IdleExpiry(w, f.head)
 	f.isPastTTL = !expiry.IsZero() && !r.Clock.Now().Before(expiry) && w.DeletionTimestamp == nil
 	if !f.isPastTTL {

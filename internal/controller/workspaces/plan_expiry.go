@@ -37,7 +37,7 @@ func (s idleState) describe() string {
 // creates it again afterwards.
 func (p *planner) planExpiry() {
 	expiresAt := catalog.IdleExpiry(p.w, p.head)
-	if expiresAt.IsZero() || p.head.IsOpen() {
+	if expiresAt.IsZero() || p.head.IsOpen() || p.hasWorkdir {
 		return
 	}
 	switch unfinished := p.describeUnfinished(); {

@@ -266,6 +266,9 @@ func firstRecord(w *v1alpha1.Workspace, dir catalog.Directory, size *resource.Qu
 	if err != nil {
 		return records.Record{}, err
 	}
+	if w.Spec.HomeOf != "" {
+		decision.Size = min(decision.Size, v1alpha1.DefaultHomeSize)
+	}
 	w.Status.Size = cmp.Or(size, resource.NewQuantity(decision.Size, resource.BinarySI))
 	w.Status.HistoryBytes = grant.HistoryBudget(w.Status.Size.Value(), decision.HistoryBudget)
 	return recordOfStatus(w, decision.HistoryBudget, allowed.namespace), nil

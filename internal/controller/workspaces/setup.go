@@ -78,6 +78,7 @@ func SetupWithManager(mgr ctrl.Manager, c *catalog.Catalog, cfg Config) (err err
 	c.RequestWorkspace = q.Add
 	b := q.Builder(mgr, workers.Count)
 	c.Watch(b, q, records.KindWorkspace)
+	c.Workspaces.Watch(b, q.Handler(r.homesAndWorkdirOf), onlyDeletions())
 	c.Pods.Watch(b, q.Handler(r.workspacesOfPod))
 	nodes.Watch(b, q.Handler(func(node client.Object) []ctrl.Request {
 		return r.workspacesOnNode(node.GetName())

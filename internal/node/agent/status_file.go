@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/objectname"
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
@@ -36,7 +37,7 @@ func (r *reconciler) fileStatus() statusfile.Status {
 	st := r.state.buildStatus("", found)
 	return statusfile.Status{
 		Mounted: st.Mounted, Secrets: r.secretTargets(), Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st),
-		ChangesLost: r.losses(), Rewound: r.rewinds(), Root: r.rootID(), Unreserved: r.state.unreserved,
+		ChangesLost: r.losses(), Rewound: r.rewinds(), Home: r.homeTarget(), Root: r.rootID(), Unreserved: r.state.unreserved,
 	}
 }
 
@@ -60,6 +61,16 @@ func (r *reconciler) rewinds() map[string]statusfile.Rewind {
 		}
 	}
 	return rewinds
+}
+
+// homeTarget returns statusfile.Status.Home.
+func (r *reconciler) homeTarget() string {
+	for _, c := range r.workspaces() {
+		if c.Mounted && objectname.IsHome(c.Workspace) {
+			return c.Target
+		}
+	}
+	return ""
 }
 
 // requestEntry is an entry of the grant annotation, valid or not. key is as in grant.Status.Failed.

@@ -21,6 +21,9 @@ COMMITS_ANNOTATION = "mounts.datalayer.io/commits"
 # A mount with one of these failures is in place, and may be in use.
 FAILED_IN_PLACE = ("MountDead", "NotWritable")
 
+# Where the controller mounts the workspace that keeps a sandbox's $HOME.
+HOME_TARGET = "agent"
+
 Entries = Mapping[str, Json]  # of spec.mounts, by target
 
 
@@ -69,6 +72,9 @@ class Binding:
         self.failing_saves = find_condition(o, "Saved", "False")
         sandbox, state = o["spec"].get("sandbox", {}), o.get("status", {}).get("sandbox", {})
         self.is_sandbox = bool(sandbox)
+        self.home: str | None = None if HOME_TARGET in self.entries else state.get("home")
+        home = {HOME_TARGET: {"target": HOME_TARGET, "workspace": {"name": self.home}}} if self.home else {}
+        self.mounts: dict[str, Json] = self.entries | home  # with the one that the controller adds
         self.phase: str = state.get("phase", "")  # of a sandbox, once the controller has acted on its spec
         if "end" in sandbox or self.phase == "Ending" or (sandbox and "deletionTimestamp" in o["metadata"]):
             self.phase = "Ending"
@@ -87,7 +93,7 @@ class Binding:
         return self.entries.keys() | self.statuses.keys()
 
     def with_state(self, *states: str) -> list[Json]:
-        return [status for target in self.entries if (status := self.status(target))["state"] in states]
+        return [status for target in self.mounts if (status := self.status(target))["state"] in states]
 
     def claim_without_running_pod(self) -> Claim | None:
         """Returns the claim for whose Pod this waits. A plain Pod may be failing only for lack of these mounts."""
@@ -97,12 +103,12 @@ class Binding:
 
     def workspaces(self, targets: Collection[str]) -> dict[str, str]:
         """Returns the names of the workspaces at these targets."""
-        return {t: e["workspace"]["name"] for t, e in self.entries.items() if t in targets and "workspace" in e}
+        return {t: e["workspace"]["name"] for t, e in self.mounts.items() if t in targets and "workspace" in e}
 
     def same_workspaces(self, call: Entries) -> dict[str, Json]:
         """Returns the workspaces of a call that this request has too, apart from their templates."""
         shared = self.workspaces(call)
-        return {t: call[t] for t in shared if without_template(call[t]) == without_template(self.entries[t])}
+        return {t: call[t] for t in shared if without_template(call[t]) == without_template(self.mounts[t])}
 
     def losses(self, targets: Collection[str]) -> dict[str, Loss]:
         """Returns what the workspaces at these targets have lost in their resume."""
@@ -129,7 +135,7 @@ class Binding:
 
     def mounts_workspace(self, name: str) -> bool:
         """Reports whether a Pod has the workspace, and is to keep it. client/deletion.go must agree."""
-        for target, requested in self.workspaces(self.entries).items():
+        for target, requested in self.workspaces(self.mounts).items():
             state = self.statuses.get(target, {}).get("state")
             # During a rewind, or after a failed change, only the writer shows the mount.
             is_open = state in ("Pending", "Failed") and "writer" in self.workspace_status(target, name)

@@ -52,6 +52,9 @@ class History:
         self._workspaces = workspaces
 
     async def save(self, workspace: str, note: str | None, user: str | None) -> Checkpoint:
+        return await self.until_saved(await self.request_save(workspace, note, user))
+
+    async def request_save(self, workspace: str, note: str | None, user: str | None) -> Json:
         note = note or None  # a merge patch removes the last save's note with null
         if note is not None:
             _check_note(note)
@@ -65,7 +68,11 @@ class History:
             number = max(o[part].get("saveRequest", 0) for part in ("spec", "status")) + 1
             return {"saveRequest": number, "saveNote": note}
 
-        o = await self._request(await self._workspaces.get(workspace, user), keeps_notes, request, "an earlier save")
+        return await self._request(await self._workspaces.get(workspace, user), keeps_notes, request, "an earlier save")
+
+    async def until_saved(self, o: Json) -> Checkpoint:
+        """`o` is a result of `request_save`."""
+        note = o["spec"].get("saveNote")
         previous = o["status"].get("saveRequestCheckpoint", {})
         number = o["spec"]["saveRequest"]
         o = await self._workspaces.wait(o, lambda o: o["status"].get("saveRequest", 0) >= number, "the save")

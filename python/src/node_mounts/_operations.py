@@ -18,6 +18,7 @@ from . import _git
 from ._api import BINDINGS, Api, Transport, unless_not_found
 from ._bindings import (
     COMMITS_ANNOTATION,
+    HOME_TARGET,
     Binding,
     Entries,
     intent_of,
@@ -129,7 +130,7 @@ class Operations:
     async def until_complete(self, binding: B, call: Entries, before: Sequence[Binding]) -> B:
         """Waits for the mounts of a call that has changed the requests `before`, and reports on their workspaces."""
         # The status may still have a failure whose cause the caller has just removed.
-        failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
+        failed = [intent_of(b.mounts[status["target"]]) for b in before for status in b.with_state("Failed")]
         stale = {target for target, entry in binding.entries.items() if intent_of(entry) in failed}
         binding = await self.until_mounted(binding, call, stale)
         if binding.workspaces(call):
@@ -158,7 +159,8 @@ class Operations:
     def _report_creations(self, binding: Binding, before: Sequence[Binding]) -> None:
         applied_earlier = {status.get("appliedTemplate") for b in before for status in b.workspace_statuses}
         for status in binding.workspace_statuses:
-            if status.get("created") and status["appliedTemplate"] not in applied_earlier:
+            is_created = status.get("created") and status["name"] != binding.home
+            if is_created and status["appliedTemplate"] not in applied_earlier:
                 self.workspaces.report(status["name"], {"reason": "Created", "message": "created"}, {})
 
     async def prepare(
@@ -287,7 +289,7 @@ class Operations:
                 return binding
             if failed := failures(binding):
                 error = mount_error(*_details(failed[0]))
-                if error.target not in own:
+                if error.target in binding.entries.keys() - own.keys():
                     error.remedy += (
                         " It is from an earlier call of this request: to do without it, pass it to unmount()."
                     )
@@ -357,6 +359,9 @@ class Operations:
             with self._races.suppressed():
                 affected = []
                 for binding in await read():
+                    if binding.home and HOME_TARGET in targets:
+                        remedy = "Call suspend(), and then create_sandbox() with keep_home=False."
+                        raise invalid_argument("targets", "it keeps the sandbox's $HOME", HOME_TARGET, remedy)
                     present = found.setdefault(binding.name, set())
                     present |= binding.targets() & set(targets)
                     if not present:

@@ -1,4 +1,4 @@
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from os import PathLike
@@ -83,6 +83,8 @@ class Checkpoint:
     """In the result of a save, a description of a file that could not be stored, such as a device."""
     automatic: bool = field(default=False, compare=False)
     """In the result of `checkpoints()`, whether only a periodic save asked for it. Those are dropped first."""
+    others: Mapping[str, "Checkpoint"] = field(default_factory=dict, compare=False, repr=False)
+    """In a result of a sandbox's `checkpoint()`, `rewind()` or `promote()`, the call's other checkpoints, by target."""
 
 
 @dataclass(frozen=True)
@@ -113,6 +115,8 @@ class Rewound:
     """The other paths whose changes a promotion has dropped, such as a log, ".git/", or a root's "tmp/cache"."""
     unlisted: int = 0
     """The number of further paths. `changed` and `ignored` each list at most 20, or none if their export fails."""
+    others: Mapping[str, "Rewound"] = field(default_factory=dict, compare=False)
+    """If the call had several targets, the results for all but the first, by target."""
 
 
 @dataclass(frozen=True)

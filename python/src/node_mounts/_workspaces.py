@@ -158,7 +158,7 @@ class Workspaces:
     async def find(self, namespace: str | None, user: str | None, author: str | None) -> list[WorkspaceStatus]:
         fields = owner_fields(user, author)
         selected = await self._api.select(WORKSPACES, namespace or self._namespace, fields)
-        visible = [o for o in selected if not is_of_other_service(o["spec"], self._policy)]
+        visible = [o for o in selected if not ("homeOf" in o["spec"] or is_of_other_service(o["spec"], self._policy))]
         return [_status(o) for o in visible if fields.items() <= _owner_fields_of(o["spec"]).items()]
 
     async def status(self, workspace: str, user: str | None) -> WorkspaceStatus:

@@ -20,6 +20,7 @@ ARGUMENTS = {
     "spec.discard": "writers",
     "spec.mounts": "mounts",
     "spec.policy": "policy",
+    "spec.sandbox.home.size": "home_size",
     "spec.sandbox.pool": "warmpool",
     "spec.sandbox.volumeClaimTemplates": "volume_claim_templates",
     "spec.saveNote": "note",

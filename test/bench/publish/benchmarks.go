@@ -18,7 +18,7 @@ type benchmark struct {
 }
 
 func benchmarks() (all []benchmark) {
-	for _, name := range strings.Fields("Scale Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Restore Forks RoundTrips StoreReads Burst") {
+	for _, name := range strings.Fields("Scale Sleep Agent Copies Buckets Bridge SharedBucket Workspace Store StoreBucket Restore Forks RoundTrips StoreReads Burst") {
 		all = append(all, benchmark{name, []string{
 			"go", "test", "-p=1", "-run=^$", "-bench=^Benchmark" + name + "$", "-benchtime=1x", "-timeout=3h", "./test/bench", "./test/nfs",
 		}})

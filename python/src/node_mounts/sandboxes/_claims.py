@@ -51,6 +51,7 @@ class Claims:
         mounts: Sequence[Mount],
         lifetime: Duration,
         idle_timeout: Duration | None,
+        keep_home: bool,
         token_key: str | None,
     ) -> None:
         token_key = token_key or os.environ.get(TOKEN_KEY_VARIABLE)
@@ -63,6 +64,7 @@ class Claims:
         self._mounts = _checked(mounts)
         self._lifetime = whole_seconds(lifetime, "shutdown_after_seconds")
         self._idle_timeout = idle_timeout
+        self._keep_home = keep_home
         self._id = secrets.token_hex(8)
         self._named: set[tuple[str, str]] = set()  # the namespaces and names of the calls with a claim_name
         # The SDK keeps the sandboxes that it tracks. These end by falling asleep.
@@ -80,6 +82,7 @@ class Claims:
         workdir: str | None,
         idle_timeout: Duration | None,
         may_replace: bool,
+        keep_home: bool | None,
         shutdown_after_seconds: Duration | None = None,
         claim_name: str | None = None,
         adopt_existing: bool = False,
@@ -99,7 +102,7 @@ class Claims:
         request = Request(
             namespace=namespace or self.namespace,
             user=names.user,
-            pod=pod_options(warmpool, **options),
+            pod=pod_options(warmpool, keep_home=self._keep_home if keep_home is None else keep_home, **options),
             name=claim_name or "",
             if_awake=IfAwake.ADD if adopt_existing else IfAwake.FAIL,
             labels=dict(labels or {}),
@@ -291,8 +294,7 @@ class Claims:
         deadline = deadline_after(timeout)
         origin: Session = sandbox._session
         async with origin.in_use():
-            mounts = await origin.forked_mounts(checkpoint, timeout)
-        request = replace(origin.request_for_fork(mounts, origin.workdir()), lifetime=self._lifetime)
+            request = replace(await origin.fork(checkpoint, timeout), lifetime=self._lifetime)
         forks = await self.open_forks(origin, request, count or 1, deadline)
         return forks[0] if count is None else forks
 

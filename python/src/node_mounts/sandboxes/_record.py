@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Self
 
 from .._api import ASLEEP_LABEL, BINDINGS, Api, unless_not_found
-from .._bindings import Binding
+from .._bindings import HOME_TARGET, Binding
 from .._errors import NodeMountsError, mount_error
 from .._scope import OWNER_LABEL, is_same_user
 from .._types import Claim, Json
@@ -62,7 +62,12 @@ class Record(Binding):
 
     def failure(self) -> NodeMountsError | None:
         failure = self.state.get("failure")
-        return mount_error(failure["reason"], failure.get("message", ""), failure.get("target")) if failure else None
+        if not failure:
+            return None
+        error = mount_error(failure["reason"], failure.get("message", ""), failure.get("target"))
+        if self.home and error.target == HOME_TARGET:
+            error.remedy += " create_sandbox() takes home_size=, or keep_home=False."
+        return error
 
     def renewal(self, seconds: float, below: float) -> Json:
         """Returns the change of spec.sandbox, if any, after which an awake sandbox has `seconds` left."""

@@ -9,8 +9,9 @@ from typing import Self
 
 from k8s_agent_sandbox.pod_metadata import build_pod_metadata
 
-from .._bindings import Entries
+from .._bindings import HOME_TARGET, Entries
 from .._errors import invalid_argument, mount_error, warn
+from .._input import clean_size
 from .._mounts import Mount, Workspace, generated_names
 from .._object_names import Names
 from .._types import Json
@@ -20,7 +21,7 @@ DEFAULT_LIFETIME = 8 * 3600
 # The SDK's default of sandbox_ready_timeout.
 READY_TIMEOUT = 180
 # The fields of spec.sandbox that describe its next Pod.
-POD_FIELDS = ("pool", "podLabels", "podAnnotations", "env", "volumeClaimTemplates")
+POD_FIELDS = ("pool", "podLabels", "podAnnotations", "env", "volumeClaimTemplates", "home")
 
 
 def is_copy(entry: Json) -> bool:
@@ -54,14 +55,17 @@ def pod_options(
     pod_labels: dict[str, str] | None = None,
     pod_annotations: dict[str, str] | None = None,
     env: dict[str, str] | None = None,
+    keep_home: bool = True,
+    home_size: str | int | None = None,
 ) -> Json:
-    """Returns the POD_FIELDS for these arguments of the SDK's create_sandbox."""
+    """Returns the POD_FIELDS for these arguments of create_sandbox."""
     if not warmpool:
         raise invalid_argument("warmpool", "the name of the pool is empty")
     build_pod_metadata(pod_labels, pod_annotations)  # for its errors
     variables = [{"name": name, "value": value} for name, value in (env or {}).items()]
     volumes = volume_claim_templates and json.dumps(volume_claim_templates)
-    values = warmpool, pod_labels, pod_annotations, variables, volumes
+    home: Json = {} if home_size is None else {"size": clean_size("home_size", str(home_size), HOME_TARGET)}
+    values = warmpool, pod_labels, pod_annotations, variables, volumes, home if keep_home else {"disabled": True}
     return {key: value for key, value in zip(POD_FIELDS, values, strict=True) if value}
 
 

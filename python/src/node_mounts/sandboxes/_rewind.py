@@ -1,4 +1,4 @@
-"""Rewinds and promotes a workspace that a sandbox has mounted."""
+"""Rewinds and promotes the workspaces that a sandbox has mounted."""
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -7,8 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from .._bindings import HOME_TARGET
 from .._checkpoints import find_checkpoint
-from .._errors import NodeMountsError, WorkspaceBusyError, invalid_argument, mount_error, warn
+from .._errors import NodeMountsError, WorkspaceBusyError, check_types, invalid_argument, mount_error, warn
 from .._history import promotion_overrides
 from .._input import deadline_after
 from .._operations import Operations
@@ -21,6 +22,8 @@ from ._session import Session
 ATTEMPTS = 3
 # How many processes an error names.
 MAX_NAMED = 10
+
+Targets = str | Sequence[str] | None
 
 
 class Rewind:
@@ -41,35 +44,59 @@ class Rewind:
     def _call(self) -> Operations:
         return self._new_call(self._remaining())
 
-    async def to_checkpoint(self, checkpoint: Checkpoint | int, target: str | None) -> Rewound:
-        session = self._session
-        await session.load(self._remaining())  # it fails once the sandbox has ended
-        target = session.target_of(target, checkpoint)
-        workspace = session.workspace_at(target)
-        return await self._run(
-            target,
-            lambda: self._check_kept(checkpoint, target),
-            lambda _: self._call().history.rewind(workspace, checkpoint, session.user),
-        )
+    async def _targets(self, target: Targets, checkpoint: Checkpoint | int | None = None) -> list[str]:
+        await self._session.load(self._remaining())  # it fails once the sandbox has ended
+        if target is None or isinstance(target, str):
+            return [self._session.target_of(target, checkpoint)]
+        check_types("target", target, str, 'Pass a target or a list of them, such as ["app", "lib"].')
+        if not target:
+            raise invalid_argument("target", "the list is empty")
+        return [self._session.target_of(t) for t in dict.fromkeys(target)]
 
-    async def to_fork(self, winner: Any, target: str | None, force: bool, overwrite_ignored: bool) -> Rewound:
+    async def to_checkpoint(self, checkpoint: Checkpoint | int, target: Targets) -> Rewound:
+        session = self._session
+        targets = await self._targets(target, checkpoint)
+        others = checkpoint.others if isinstance(checkpoint, Checkpoint) else {}
+        goals = {t: others.get(t, checkpoint) for t in targets}
+        if len(targets) > 1 and not others:
+            remedy = "Pass a result of checkpoint(), or rewind each workspace to its own checkpoint."
+            raise invalid_argument("checkpoint", "it stands for only one workspace", remedy=remedy)
+        rewound = await self._run_all(
+            targets,
+            lambda t: self._check_kept(goals[t], t),
+            lambda t, _: self._call().history.rewind(session.workspace_at(t), goals[t], session.user),
+        )
+        for other in session.other_workspaces(targets[0]) if target is None else ():
+            if other != HOME_TARGET and await self._has_changed(other, others.get(other), targets[0], checkpoint):
+                warn(mount_error("NotRewound", "this workspace keeps its changes since the checkpoint", other))
+        return rewound
+
+    async def _has_changed(self, other: str, then: Checkpoint | None, target: str, goal: Checkpoint | int) -> bool:
+        """Reports whether a workspace differs from `then`, or else has changed after `goal` of `target` was saved."""
+        with suppress(NodeMountsError):  # one that cannot be compared may have changed
+            if then:
+                return bool(await self._session.diff(then, other, True, self._remaining()))
+            saved_at = (await self._check_kept(goal, target)).saved_at
+            return (await self._session.checkpoint(None, other, self._remaining())).saved_at > saved_at
+        return True
+
+    async def to_fork(self, winner: Any, target: Targets, force: bool, overwrite_ignored: bool) -> Rewound:
         if not hasattr(winner, "_session"):
             raise invalid_argument("winner", f"it is a {type(winner).__name__}", remedy="Pass one result of fork().")
-        session = self._session
-        await session.load(self._remaining())
-        others = winner._session.workspaces().keys() - {session.workdir()} if target is None else ()
-        target = session.target_of(target)
-        workspace = session.workspace_at(target)
-        fork = await winner._session.checkpoint(None, target, self._remaining())
+        user, targets = self._session.user, await self._targets(target)
+        workspaces = {t: self._session.workspace_at(t) for t in targets}
+        await winner._session.load(self._remaining())
+        async with winner._session.in_use():
+            forks = await winner._session.save([winner._session.target_of(t) for t in targets], None, self._remaining())
         overrides = partial(promotion_overrides, overwrite_ignored=overwrite_ignored)
-        promoted = await self._run(
-            target,
-            lambda: self._call().history.check_promotion(workspace, fork, overrides(force), session.user),
+        promoted = await self._run_all(
+            targets,
+            lambda t: self._call().history.check_promotion(workspaces[t], forks[t], overrides(force), user),
             # What a process writes when it is ended must not refuse the promotion. The undo has those files.
-            lambda stopped: self._call().history.promote(workspace, fork, overrides(force or stopped), session.user),
+            lambda t, stopped: self._call().history.promote(workspaces[t], forks[t], overrides(force or stopped), user),
         )
-        for other in sorted(others):  # the winner's end deletes their forks
-            if await self._has_more_work(winner._session, other):
+        for other in sorted(winner.workspaces.keys() - {*targets}) if target is None else ():
+            if await self._has_more_work(winner._session, other):  # the winner's end deletes that fork
                 warn(mount_error("NotPromoted", "the winner's changes to this workspace stay in its fork", other))
         return promoted
 
@@ -83,18 +110,39 @@ class Rewind:
             return not any(c.promoted_from == newest.workspace and c.saved_at >= newest.saved_at for c in kept)
         return True
 
-    async def _run(
-        self, target: str, check: Callable[[], Awaitable[None]], request: Callable[[bool], Awaitable[Rewound]]
+    async def _run_all(
+        self,
+        targets: Sequence[str],
+        check: Callable[[str], Awaitable[object]],
+        request: Callable[[str, bool], Awaitable[Rewound]],
     ) -> Rewound:
-        """`check` raises the controller's refusal before any process is ended. `request` learns whether any was."""
-        if self._stop_processes:
-            await check()
+        """`check` raises the controller's refusal before anything changes. `request` learns if a process was ended."""
+        for target in targets if self._stop_processes or len(targets) > 1 else ():
+            await check(target)
+        for target in () if self._stop_processes else targets[1:]:
+            async with self._session.awake(), pause(self._runtime, target, False, self._remaining()) as (_, running):
+                if running:
+                    raise self._busy_error(running, target)
+        done: dict[str, Rewound] = {}
+        try:
+            for target in targets:
+                done[target] = await self._run(target, partial(request, target))
+        except BaseException as error:
+            for target, rewound in done.items():
+                error.add_note(f"{target} has been replaced. Its checkpoint {rewound.previous.number} undoes that.")
+            raise
+        first = done.pop(targets[0])
+        checkpoint = replace(first.checkpoint, others={t: rewound.checkpoint for t, rewound in done.items()})
+        previous = replace(first.previous, others={t: rewound.previous for t, rewound in done.items()})
+        return replace(first, checkpoint=checkpoint, previous=previous, others=done)
+
+    async def _run(self, target: str, request: Callable[[bool], Awaitable[Rewound]]) -> Rewound:
         async with self._session.awake(), AsyncExitStack() as stack:
             try:
                 paused = pause(self._runtime, target, self._stop_processes, self._remaining())
                 stopped, running = await stack.enter_async_context(paused)
             except NodeMountsError as error:
-                error.add_note("Nothing was rewound. Client.rewind() and Client.promote() need no working sandbox.")
+                error.add_note(f"{target} is unchanged. Client.rewind() and Client.promote() need no working sandbox.")
                 raise
             try:
                 if running:
@@ -114,9 +162,9 @@ class Rewind:
             error.remedy = "Pass stop_processes=True to end them, or wait until they have finished."
         return error
 
-    async def _check_kept(self, checkpoint: Checkpoint | int, target: str) -> None:
+    async def _check_kept(self, checkpoint: Checkpoint | int, target: str) -> Checkpoint:
         kept = await self._session.checkpoints(target, self._remaining())
-        find_checkpoint(kept, checkpoint, self._session.workspace_at(target))
+        return find_checkpoint(kept, checkpoint, self._session.workspace_at(target))
 
 
 async def _repeat_while_busy(request: Callable[[], Awaitable[Rewound]]) -> Rewound:

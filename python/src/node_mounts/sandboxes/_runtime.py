@@ -318,7 +318,7 @@ class Runtime:
         record = await self.session.load(deadline - time.monotonic())
         self.session.check_required()
         for status in record.with_state("Failed"):
-            if status["target"] in self.session.required and not record.is_in_place(status["target"]):
+            if status["target"] in self.session.needed_targets() and not record.is_in_place(status["target"]):
                 raise mount_error(status["reason"], status.get("message", ""), status["target"]) from cause
         if cause.reason == "RuntimeUnreachable":
             await raise_if_pod_fails(self.session, deadline)
@@ -371,7 +371,7 @@ class Runtime:
         """Returns the script for sandboxd's shell, which prints `marker` if it refuses to run."""
         arguments = [f"--marker={marker}", f"--workdir={self.session.workdir() or ''}", *flags]
         arguments += [f"--keep={variable}" for variable in variables]
-        arguments += sorted(self.session.required)
+        arguments += sorted(self.session.needed_targets())
         check = f'test -n "${PROGRAM_VARIABLE}" || {{ echo {marker} >&2; exit 1; }}'
         run = f'exec "${PROGRAM_VARIABLE}" runtime run {shlex.join(arguments)}'
         return f"{check}; {run}"

@@ -7,12 +7,13 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 
 from .._api import RETRY_TIMEOUT, Transport, unless_not_found
+from .._bindings import HOME_TARGET
 from .._checkpoints import find_checkpoint
 from .._errors import NodeMountsError, api_error, invalid_argument, mount_error, timeout_error, warn
 from .._export import Export
 from .._input import Duration, whole_seconds
 from .._mounts import ROOT_TARGET, Mount, Workspace, check_mounts
-from .._object_names import Names, qualified
+from .._object_names import Names, ObjectName, qualified
 from .._operations import Operations
 from .._scope import read_pod
 from .._takeover import name_takeover
@@ -56,7 +57,7 @@ class Session:
         self.required = dict(record.entries)
         self._workdir: str | None = record.spec.get("workdir") or default_workdir(record.entries)
         self._used = record  # the last version with the Pod in which this caller may run commands
-        self.changes_lost: dict[str, Loss] = record.losses(record.entries)
+        self.changes_lost: dict[str, Loss] = record.losses(record.mounts)
 
     @property
     def claim(self) -> Claim:
@@ -68,7 +69,11 @@ class Session:
 
     @property
     def entries(self) -> dict[str, Json]:
-        return self.record.entries
+        return self.record.mounts
+
+    def needed_targets(self) -> set[str]:
+        """Returns those without which no command runs."""
+        return self.required.keys() | ({HOME_TARGET} if self.record.home else set())
 
     @property
     def transport(self) -> Transport:
@@ -95,7 +100,7 @@ class Session:
         if record.claim == self._used.claim:
             self._used = record
         self.record = record
-        self.changes_lost = self.changes_lost | record.losses(record.entries)
+        self.changes_lost = self.changes_lost | record.losses(record.mounts)
         return record
 
     async def load(self, timeout: float) -> Record:
@@ -278,7 +283,7 @@ class Session:
             await self._until_stopped(record, lambda _: False, timeout)
 
     async def _until_stopped(self, record: Record, done: Callable[[Record], bool], timeout: float) -> None:
-        call, names = self._call(timeout), record.workspaces(record.entries)
+        call, names = self._call(timeout), record.workspaces(record.mounts)
         call.follow(names)
         with unless_not_found():
             if not done(record := self._see(await call.watch(record, done))):
@@ -328,9 +333,13 @@ class Session:
         ]
 
     def workspaces(self) -> dict[str, str]:
-        """Returns the plain names by target."""
-        sources = {target: entry["workspace"] for target, entry in self.entries.items() if "workspace" in entry}
-        return {target: self.names.to_plain(source["name"]) for target, source in sources.items()}
+        """Returns the plain names by target, including that of $HOME."""
+        return {target: self.names.to_plain(name) for target, name in self.record.workspaces(self.entries).items()}
+
+    def other_workspaces(self, target: str) -> list[str]:
+        """Returns the targets of the user's own workspaces except this one, and except those of a failed call."""
+        own = (t for t, name in self.workspaces().items() if t != target and not isinstance(name, ObjectName))
+        return [t for t in own if t in self.needed_targets() or self.record.is_in_place(t)]
 
     def target_of(self, target: str | None, checkpoint: Checkpoint | int | None = None) -> str:
         """Returns the target that a call means: the one that it names, that of its checkpoint, or the workdir."""
@@ -355,9 +364,19 @@ class Session:
         return self.workspace_at(self.target_of(target, checkpoint))
 
     async def checkpoint(self, note: str | None, target: str | None, timeout: float) -> Checkpoint:
-        workspace = await self._find_workspace(target, None, timeout)
+        """Without a target, it saves all workspaces, and returns the checkpoint of the workdir."""
+        await self.load(timeout)
+        first = self.target_of(target)
         async with self.in_use():
-            return await self._call(timeout).history.save(workspace, note, self.user)
+            saved = await self.save([first, *(() if target else self.other_workspaces(first))], note, timeout)
+        return replace(saved.pop(first), others=saved)
+
+    async def save(self, targets: Sequence[str], note: str | None, timeout: float) -> dict[str, Checkpoint]:
+        """Makes all requests before it waits, so that the saves run concurrently."""
+        history = self._call(timeout).history
+        workspaces = {target: self.workspace_at(target) for target in targets}
+        requests = {target: await history.request_save(name, note, self.user) for target, name in workspaces.items()}
+        return {target: await history.until_saved(o) for target, o in requests.items()}
 
     async def checkpoints(self, target: str | None, timeout: float) -> list[Checkpoint]:
         workspace = await self._find_workspace(target, None, timeout)
@@ -391,24 +410,31 @@ class Session:
         workspace = await self._find_workspace(target, since, timeout)
         return call.export(None, workspace, self.user, await call.history.save(workspace, None, self.user), since)
 
-    def request_for_fork(self, mounts: Sequence[Mount], workdir: str | None) -> Request:
-        """Returns a request for a new sandbox with the pool, the options and the labels of this one."""
-        pod = {key: self.record.spec[key] for key in POD_FIELDS if key in self.record.spec}
-        request = replace(self.request, name="", if_awake=IfAwake.FAIL, pod=pod, labels=self.record.labels)
-        return replace(request, mounts=mounts, workdir=workdir)
+    def request_for_fork(self, mounts: Sequence[Mount], starts: dict[str, Checkpoint], workdir: str | None) -> Request:
+        """Returns a request for a sandbox like this one, whose workspaces are nameless forks of these checkpoints."""
 
-    async def forked_mounts(self, checkpoint: Checkpoint | int | None, timeout: float) -> list[Mount]:
-        """Returns the same mounts, with a nameless fork in place of each workspace."""
-        call = self._call(timeout)
-        mounts = {mount.target: mount for mount in await self.mounts_in_place(timeout)}
+        def forked(mount: Mount) -> Mount:
+            entry, start = mount.to_dict(), starts.get(mount.target)
+            options: Json = {"allow_exec": entry.get("allowExec"), "owner": entry.get("owner")}
+            return Workspace(mount.target, fork=start, **options) if start else mount
+
+        pod = {key: self.record.spec[key] for key in POD_FIELDS if key in self.record.spec}
+        home = {key: value for key, value in pod.pop("home", {}).items() if key != "fork"}
+        if self.record.home and (start := starts.get(HOME_TARGET)) and start.number:
+            home["fork"] = {"workspace": self.record.home, "checkpoint": start.number, "digest": start.digest}
+        pod |= {"home": home} if home else {}
+        request = replace(self.request, name="", if_awake=IfAwake.FAIL, pod=pod, labels=self.record.labels)
+        return replace(request, mounts=[forked(mount) for mount in mounts], workdir=workdir)
+
+    async def fork(self, checkpoint: Checkpoint | int | None, timeout: float) -> Request:
+        """Saves the workspaces, except that of the checkpoint, and returns a request for a fork of all."""
+        mounts = await self.mounts_in_place(timeout)
         self.check_required()
-        workspaces = {target: self.workspace_at(target) for target, mount in mounts.items() if is_copy(mount.to_dict())}
+        targets = [mount.target for mount in mounts if is_copy(mount.to_dict())]
+        targets += [HOME_TARGET] if self.record.home else []
         chosen = {} if checkpoint is None else await self._resolve(checkpoint, timeout)
-        for target, workspace in workspaces.items():
-            start = chosen.get(target) or await call.history.save(workspace, None, self.user)
-            entry = mounts[target].to_dict()
-            mounts[target] = Workspace(target, fork=start, allow_exec=entry.get("allowExec"), owner=entry.get("owner"))
-        return list(mounts.values())
+        saved = await self.save([target for target in targets if target not in chosen], None, timeout)
+        return self.request_for_fork(mounts, chosen | saved, self.workdir())
 
     async def _resolve(self, checkpoint: Checkpoint | int, timeout: float) -> dict[str, Checkpoint]:
         """Returns a checkpoint by the target of its workspace."""

@@ -252,6 +252,7 @@ class Start:
         request, api = self._request, self._call.api
         api.deadline = time.monotonic() + WITHDRAW_TIMEOUT
         workspaces = [entry["workspace"]["name"] for entry in self.entries.values() if "workspace" in entry]
+        workspaces += [self._before.home] if self._before and self._before.home else []
         await name_takeover(api, error, request.namespace, workspaces)
         races = Races()
         try:

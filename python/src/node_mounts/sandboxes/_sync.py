@@ -94,8 +94,13 @@ class Sandbox(SdkSandbox):
 
     @property
     def workspaces(self) -> Mapping[str, str]:
-        """The names of the sandbox's workspaces, by target. `node_mounts.Client` accepts these names."""
-        return self._session.workspaces()
+        """The names of the workspaces that calls have mounted, by target. `node_mounts.Client` accepts these names."""
+        return {t: name for t, name in self._session.workspaces().items() if t in self._session.record.entries}
+
+    @property
+    def home(self) -> str | None:
+        """The name of the workspace that keeps `$HOME` at the target "agent", or `None` if the sandbox has none."""
+        return self._session.record.home and self._session.names.to_plain(self._session.record.home)
 
     @property
     def changes_lost(self) -> Mapping[str, Loss]:
@@ -119,7 +124,10 @@ class Sandbox(SdkSandbox):
         run_blocking(self._session.unmount(targets, to_seconds(timeout)))
 
     def checkpoint(self, note: str | None = None, *, target: str | None = None, timeout: Duration = 600) -> Checkpoint:
-        """Saves a workspace, and returns a checkpoint that contains everything written before the call.
+        """Saves all workspaces, and returns the workdir's checkpoint, with everything written before the call.
+
+        The result's `others` has the checkpoints of `$HOME` and of the user's other workspaces. With `target`, the call
+        saves only that one.
 
         `note` describes the checkpoint in one line of at most 200 bytes. If no file changed and there is no new note,
         the call returns the newest existing checkpoint. Raises `MountError` if the save fails.
@@ -134,13 +142,16 @@ class Sandbox(SdkSandbox):
         self,
         checkpoint: Checkpoint | int,
         *,
-        target: str | None = None,
+        target: str | Sequence[str] | None = None,
         stop_processes: bool = False,
         timeout: Duration = 600,
     ) -> Rewound:
         """Restores a workspace's files to a checkpoint.
 
         The current state is saved first. To undo the rewind, rewind to the result's `previous`.
+
+        `target` can be a list if `checkpoint` is a result of `checkpoint()`, or the `previous` of such a rewind.
+        Without `target`, the call warns of other workspaces that have changed since, except for `$HOME`.
 
         Raises `CheckpointNotFoundError` if the checkpoint is not in the history, and `WorkspaceBusyError` if processes
         use the workspace. With `stop_processes=True`, the call terminates those processes instead, and lists them in
@@ -160,7 +171,7 @@ class Sandbox(SdkSandbox):
     def fork(
         self, checkpoint: Checkpoint | int | None = None, *, count: int | None = None, timeout: Duration = 600
     ) -> Any:
-        """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace.
+        """Creates a sandbox from the same pool, with the same mounts and a fork of each workspace and of `$HOME`.
 
         With `count`, the call returns a list of that many sandboxes. Each workspace is saved once and forked from its
         current state. If you pass `checkpoint`, the workspace that it belongs to is forked from that checkpoint
@@ -175,15 +186,16 @@ class Sandbox(SdkSandbox):
         self,
         winner: "Sandbox",
         *,
-        target: str | None = None,
+        target: str | Sequence[str] | None = None,
         force: bool = False,
         overwrite_ignored: bool = False,
         stop_processes: bool = False,
         timeout: Duration = 600,
     ) -> Rewound:
-        """Replaces the files of one workspace with the current files of its fork in `winner`, without merging.
+        """Replaces the files of a workspace with the current files of its fork in `winner`, without merging.
 
-        `winner` keeps running. To undo the promotion, rewind to the result's `previous`.
+        `winner` keeps running. To undo the promotion, rewind to the result's `previous`. `target` can be a list.
+        Without it, the call warns of other workspaces that `winner` has changed.
 
         Raises `ParentChangedError` if the workspace's files or Git refs have changed since the fork, or since the
         fork's last promotion. Logs, caches and build output that Git ignores do not count, and in a root only the
@@ -312,7 +324,7 @@ class SandboxClient(SdkClient[Sandbox]):
     - `policy` names the MountPolicy that authorizes the mounts.
     - `namespace` is the default namespace of the calls.
     - `mounts` are mounted into every sandbox.
-    - `user`, `shutdown_after_seconds` (eight hours by default) and `idle_timeout` are the defaults for
+    - `user`, `shutdown_after_seconds` (eight hours by default), `idle_timeout` and `keep_home` are the defaults for
       `create_sandbox`.
     - `token_key` is the service's private key in PEM format. It defaults to `$NODE_MOUNTS_TOKEN_KEY`.
     - `progress` receives a `Progress` while a call waits for a workspace.
@@ -338,6 +350,7 @@ class SandboxClient(SdkClient[Sandbox]):
         mounts: Sequence[Mount] = (),
         shutdown_after_seconds: Duration = DEFAULT_LIFETIME,
         idle_timeout: Duration | None = None,
+        keep_home: bool = True,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -352,6 +365,7 @@ class SandboxClient(SdkClient[Sandbox]):
             mounts=mounts,
             lifetime=shutdown_after_seconds,
             idle_timeout=idle_timeout,
+            keep_home=keep_home,
             token_key=token_key,
         )
 
@@ -366,6 +380,8 @@ class SandboxClient(SdkClient[Sandbox]):
         mounts: Sequence[Mount] = (),
         workdir: str | None = None,
         idle_timeout: Duration | None = None,
+        keep_home: bool | None = None,
+        home_size: str | int | None = None,
         replace: bool = False,
         timeout: Duration | None = None,
         **options: Any,
@@ -382,11 +398,13 @@ class SandboxClient(SdkClient[Sandbox]):
         `ReplacementRequired`. With `replace=True`, it ends the running Pod and its processes instead.
 
         With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
-        a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes.
+        a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes. It keeps `$HOME` in a
+        workspace of `home_size`, by default 1Gi, unless it has a root, a mount at "agent", or `keep_home=False`.
 
         Raises `MountError` if a mount fails. The controller cleans up after a failed or canceled call.
         """
         options |= {"user": user, "mounts": mounts, "workdir": workdir, "idle_timeout": idle_timeout}
+        options |= {"keep_home": keep_home, "home_size": home_size}
         timeout = sandbox_ready_timeout if timeout is None else timeout
         creation = self._claims.create(warmpool, namespace, to_seconds(timeout), labels, may_replace=replace, **options)
         sandbox: Sandbox = run_blocking(creation)

@@ -8,7 +8,7 @@ from typing import Any
 
 from .._errors import GitError, NodeMountsError, invalid_argument, warn
 from .._input import deadline_after
-from .._mounts import ROOT_TARGET, Mount, Workspace
+from .._mounts import ROOT_TARGET, Mount
 from .._pods import _quote
 from .._reasons import Reason
 from .._types import Output, PatchSummary
@@ -95,7 +95,7 @@ async def patch_against(
     [fork] = await claims.open_forks(origin, request, 1, deadline)
     try:
         await _run_git(fork._runtime, _SHOW_UPSTREAM, upstream.strip(), remaining())
-        base = await fork._session.checkpoint(None, None, remaining())
+        base = await fork._session.checkpoint(None, request.workdir, remaining())
         ignored = await _run_git(fork._runtime, _SHOW_WORK, upstream, remaining())
         summary: PatchSummary = await fork._session.patch(to, base, None, False, remaining())
         paths = {*summary.ignored_paths, *filter(None, ignored.split("\0"))}
@@ -112,13 +112,9 @@ async def _request_for_fork(origin: Session, target: str | None, remaining: Call
     if target == ROOT_TARGET:
         remedy = "Pass the target= of a workspace that is a repository, or run `git diff` in the sandbox."
         raise invalid_argument("target", "a root filesystem is no Git repository", target, remedy)
-    mounts: list[Mount] = []
-    for mount in _needed(present, target):
-        if "workspace" in (entry := mount.to_dict()):
-            start = await origin.checkpoint(None, mount.target, remaining())
-            mount = Workspace(mount.target, fork=start, allow_exec=entry.get("allowExec"), owner=entry.get("owner"))
-        mounts.append(mount)
-    request = origin.request_for_fork(mounts, target)
+    mounts = _needed(present, target)
+    starts = await origin.save([m.target for m in mounts if "workspace" in m.to_dict()], None, remaining())
+    request = origin.request_for_fork(mounts, starts, target)
     pod = {key: value for key, value in request.pod.items() if key != "env"}
     lifetime = max(0, math.ceil(remaining())) + LIFETIME_MARGIN
     return replace(request, pod=pod, lifetime=lifetime, idle_timeout=None)

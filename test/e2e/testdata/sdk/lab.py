@@ -108,7 +108,10 @@ class User:
         self.set_keys(API_KEY=self.key)
 
     def workspaces(self):
+        """Omits the $HOME of a workdir that exists."""
         owned = [o for o in get("workspaces")["items"] if o["spec"].get("user") == self.name]
+        names = {o["metadata"]["name"] for o in owned}
+        owned = [o for o in owned if o["spec"].get("homeOf") not in names]
         return {o["metadata"]["name"].removeprefix(self.object_name("")) for o in owned}
 
     def object_name(self, name):

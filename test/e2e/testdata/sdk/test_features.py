@@ -48,6 +48,9 @@ def test_a_sandbox_sleeps_and_wakes_for_any_replica(sandboxes, ada):
     assert second.instance_id() == instance
     expire(first)
     until(second.is_suspended)
+    [commands] = re.findall("```sh\n(node-mounts sandbox .*?)```", page, re.DOTALL)
+    printed = subprocess.check_output(["sh", "-ec", commands.replace("ada", ada.name)], text=True)
+    assert re.search("(?s)chat-7 +(Stopping|Asleep) .*chat-7 +Running", printed) and not second.is_suspended()
     assert output(second, "echo $(cat log) $API_KEY") == f"hello {ada.key}"
     assert first.instance_id() == second.instance_id() != instance
     delete = partial(Client(policy="coding-agent", namespace=NAMESPACE).delete_workspace, "chat-7", user=ada.name)

@@ -36,10 +36,10 @@ def measure_fork(name, parent):
     return fork
 
 
-def measure_wake(name, pool, mounts):
+def measure_wake(name, pool, mounts, **options):
     """Changes one line, lets the sandbox sleep, and wakes it in a pool, whose Pods are all on one node."""
-    sandbox = ours.create_sandbox(pool, user=user.name, mounts=mounts)  # A call's pool applies to the next Pod.
-    output(sandbox, f"echo {name} >note")
+    sandbox = ours.create_sandbox(pool, user=user.name, mounts=mounts, **options)  # These apply to the next Pod.
+    output(sandbox, f"echo {name} | tee note ~/note")
     sandbox.suspend()
     with meter.measure(name):
         printed = output(sandbox, FIRST_COMMAND)
@@ -83,6 +83,8 @@ def measure_workspace(name, verify):
         fork = measure_fork(call, sandbox)
         verify(fork)
         fork.terminate()
+    measure_wake("WithoutHome", POOL, mounts, keep_home=False)
+    measure_wake("WarmUp", POOL, mounts)
     for wake, pool in ("SameNode", POOL), ("NewNode", f"{POOL}-elsewhere"), ("Return", POOL):
         sandbox = measure_wake(wake, pool, mounts)
         assert (node_of(sandbox) == first_node) == (pool == POOL)
