@@ -47,9 +47,12 @@ func (c *Sandboxes) Get(ctx context.Context, namespace, name string) (*v1alpha1.
 	return o, err
 }
 
-// List returns the sandboxes that match a selector, awake or asleep. The namespace "" means all namespaces, and a user
-// without a name all users.
+// List returns the sandboxes that match a selector, awake or asleep. The namespace "" means all namespaces, a user
+// without a name all users, and a nil selector any labels.
 func (c *Sandboxes) List(ctx context.Context, namespace string, user User, selector labels.Selector) ([]v1alpha1.MountBinding, error) {
+	if selector == nil {
+		selector = labels.Everything()
+	}
 	request := func() *rest.Request { return c.api.Get().Param("labelSelector", selector.String()) }
 	owner := fields.Everything()
 	if user.Name != "" {

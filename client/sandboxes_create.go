@@ -36,9 +36,9 @@ type SandboxOptions struct {
 	IdleTimeout time.Duration
 	// Lifetime defaults to [DefaultLifetime].
 	Lifetime time.Duration
-	// Home configures the workspace in which a sandbox with an idle timeout keeps its $HOME. With the zero value, an
-	// existing sandbox keeps its setting.
-	Home v1alpha1.SandboxHome
+	// Home configures the workspace in which a sandbox with an idle timeout keeps its $HOME. With nil, an existing
+	// sandbox keeps its setting.
+	Home *v1alpha1.SandboxHome
 	// Replace lets the call end a running Pod that has other mounts.
 	Replace bool
 }
@@ -78,7 +78,7 @@ func (c *Sandboxes) Create(ctx context.Context, options SandboxOptions) (*v1alph
 
 // object returns the sandbox that the options describe, before its first wake.
 func (o SandboxOptions) object() *v1alpha1.MountBinding {
-	spec := &v1alpha1.SandboxSpec{Pool: o.Pool, Workdir: o.Workdir, Home: o.Home, IdleTimeoutSeconds: int32((o.IdleTimeout + time.Second - 1) / time.Second)}
+	spec := &v1alpha1.SandboxSpec{Pool: o.Pool, Workdir: o.Workdir, IdleTimeoutSeconds: int32((o.IdleTimeout + time.Second - 1) / time.Second)}
 	for _, m := range o.Mounts {
 		if o.Workdir == "" && m.Workspace != nil {
 			spec.Workdir = m.Target
@@ -134,7 +134,10 @@ func (c *Sandboxes) withOptions(ctx context.Context, current, desired *v1alpha1.
 	if old := current.Spec.Sandbox; old != nil {
 		spec.WakeRequest, spec.AwakeUntil = old.WakeRequest, old.AwakeUntil
 		spec.PodLabels, spec.PodAnnotations, spec.Env, spec.VolumeClaimTemplates = old.PodLabels, old.PodAnnotations, old.Env, old.VolumeClaimTemplates
-		spec.IdleTimeoutSeconds, spec.Home = cmp.Or(spec.IdleTimeoutSeconds, old.IdleTimeoutSeconds), cmp.Or(spec.Home, old.Home)
+		spec.IdleTimeoutSeconds, spec.Home = cmp.Or(spec.IdleTimeoutSeconds, old.IdleTimeoutSeconds), old.Home
+	}
+	if options.Home != nil {
+		spec.Home = *options.Home
 	}
 	next := current.DeepCopy()
 	next.Spec = desired.Spec
@@ -211,7 +214,8 @@ func (c *Sandboxes) withdrawCreate(ctx context.Context, before, written *v1alpha
 		if !equality.Semantic.DeepEqual(next.Spec.Mounts, written.Spec.Mounts) {
 			return
 		}
-		next.Spec.Sandbox.Pool, next.Spec.Sandbox.Workdir = before.Spec.Sandbox.Pool, before.Spec.Sandbox.Workdir
+		spec, earlier := next.Spec.Sandbox, before.Spec.Sandbox
+		spec.Pool, spec.Workdir, spec.Home = earlier.Pool, earlier.Workdir, earlier.Home
 		next.Spec.Mounts = slices.DeleteFunc(slices.Clone(before.Spec.Mounts), func(old v1alpha1.Mount) bool {
 			m, _ := mountAt(written, old.Target)
 			return old.Secret != nil && !isSameSource(old, m)

@@ -46,7 +46,7 @@ func (c *MountBindings) Clear(ctx context.Context, o *v1alpha1.MountBinding, tar
 		if err != nil {
 			return nil, err
 		}
-		if current.Status.Sandbox.Home != "" && slices.Contains(targets, v1alpha1.HomeTarget) {
+		if current.MountsHome() && slices.Contains(targets, v1alpha1.HomeTarget) {
 			return nil, &MountError{v1alpha1.HomeTarget, v1alpha1.ReasonInvalidMount, "it keeps the sandbox's $HOME, and stays mounted until the sandbox sleeps"}
 		}
 		kept := []v1alpha1.Mount{} // an empty list, because the spec needs one of its fields
@@ -103,6 +103,11 @@ func unmountOutcome(o *v1alpha1.MountBinding, targets []string) (done bool, _ er
 	var held, pending []error
 	for _, m := range o.Status.Mounts {
 		_, isMountedAgain := mountAt(o, m.Target)
+		if m.Target == v1alpha1.HomeTarget && o.MountsHome() { // it has returned in place of the caller's mount
+			isMountedAgain = m.State != v1alpha1.MountPending && !slices.ContainsFunc(o.Status.Workspaces, func(w v1alpha1.WorkspaceMountStatus) bool {
+				return w.Target == m.Target && w.Name != o.Status.Sandbox.Home
+			})
+		}
 		switch {
 		case !isSelected(targets, m.Target), isMountedAgain:
 		case m.Reason == v1alpha1.ReasonHeld:

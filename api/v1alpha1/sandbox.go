@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 )
@@ -185,10 +186,18 @@ type SandboxStatus struct {
 	//
 	// +optional
 	CannotSleep Text `json:"cannotSleep,omitempty"`
-	// home is the name of the Workspace that keeps $HOME, which spec.mounts does not list.
+	// home is the name of the Workspace that keeps $HOME, and is mounted unless spec.mounts has the target "agent".
 	//
 	// +optional
 	Home Text `json:"home,omitempty"`
+	// homeSize is spec.sandbox.home.size as of the last wake.
+	//
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
+	// +optional
+	HomeSize *resource.Quantity `json:"homeSize,omitempty"`
 	// name is the name of agent-sandbox's Sandbox object.
 	//
 	// +optional

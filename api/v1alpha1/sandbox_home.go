@@ -17,11 +17,11 @@ const (
 	DefaultHomeSize = 1 << 30
 )
 
-// SandboxHome configures the workspace that keeps a sandbox's $HOME.
+// SandboxHome configures the workspace that keeps a sandbox's $HOME. A change applies to the next Pod.
 //
 // +kubebuilder:validation:MinProperties=1
 type SandboxHome struct {
-	// disabled leaves $HOME on the disk of the next Pod, so that sleep deletes it.
+	// disabled leaves $HOME on the Pod's disk, so that sleep deletes it.
 	//
 	// +optional
 	Disabled bool `json:"disabled,omitzero"`
@@ -47,29 +47,45 @@ func HomeName(a Access, workdir string) string {
 	return objectname.Home(objectname.Prefix(a.PolicyName(), a.User), a.UserID()+"/"+workdir)
 }
 
-// AddHome appends the mount that keeps a sandbox's $HOME to spec.mounts, if it has one. The controllers read each object
-// in this form, and never store it so. The decision is made at a wake, and holds for that Pod, unless another mount takes
-// the target.
-func (o *MountBinding) AddHome() {
+// KeptHome returns the name and the minimum size of the workspace that keeps a sandbox's $HOME, or "". The spec decides at
+// each wake, and the status holds that decision for the life of the Pod.
+func (o *MountBinding) KeptHome() (name string, size *resource.Quantity) {
 	workdir, sandbox := o.Workdir(), o.Spec.Sandbox
-	hasOtherHome := slices.ContainsFunc(o.Spec.Mounts, func(m Mount) bool { return m.Target == HomeTarget || m.Target == rootfs.Target })
-	if workdir == "" || hasOtherHome {
+	switch {
+	case workdir == "", o.hasMountAt(rootfs.Target):
+		return "", nil
+	case !o.HasWakeRequest():
+		return o.Status.Sandbox.Home, o.Status.Sandbox.HomeSize
+	case sandbox.IdleTimeoutSeconds == 0, sandbox.Home.Disabled:
+		return "", nil
+	}
+	return HomeName(o.Spec.Access, workdir), sandbox.Home.Size
+}
+
+// MountsHome reports whether the controller mounts the result of [MountBinding.KeptHome]. A mount in the spec wins.
+func (o *MountBinding) MountsHome() bool {
+	name, _ := o.KeptHome()
+	return name != "" && !slices.ContainsFunc(o.Spec.Mounts, func(m Mount) bool { return m.Target == HomeTarget && !m.KeepsHome() })
+}
+
+func (o *MountBinding) hasMountAt(target string) bool {
+	return slices.ContainsFunc(o.Spec.Mounts, func(m Mount) bool { return m.Target == target })
+}
+
+// AddHome appends the mount that keeps a sandbox's $HOME to spec.mounts, if it has one. The controllers read each object
+// in this form, and never store it so.
+func (o *MountBinding) AddHome() {
+	name, size := o.KeptHome()
+	if name == "" || o.hasMountAt(HomeTarget) {
 		return
 	}
-	isKept := o.Status.Sandbox.Home != ""
-	if o.HasWakeRequest() {
-		isKept = sandbox.IdleTimeoutSeconds > 0 && !sandbox.Home.Disabled
-	}
-	if !isKept {
-		return
-	}
-	// Each wake applies the template again, so a $HOME that its user has deleted starts empty.
-	template := &WorkspaceTemplate{HomeOf: workdir, Size: sandbox.Home.Size, Attempt: int32(sandbox.WakeRequest % math.MaxInt32)}
-	if sandbox.WakeRequest == 1 || !o.Status.Sandbox.HasRun {
+	// Each wake applies the template again, so a $HOME that its user has deleted returns. It must then be empty, also in a fork.
+	sandbox := o.Spec.Sandbox
+	template := &WorkspaceTemplate{HomeOf: o.Workdir(), Size: size, Attempt: int32(sandbox.WakeRequest % math.MaxInt32)}
+	if isFirstPod := sandbox.WakeRequest == 1 || !o.Status.Sandbox.HasRun; isFirstPod {
 		template.Fork = sandbox.Home.Fork
 	}
-	home := Mount{Target: HomeTarget, Workspace: &WorkspaceSource{Name: HomeName(o.Spec.Access, workdir), Template: template}}
-	o.Spec.Mounts = append(slices.Clip(o.Spec.Mounts), home)
+	o.Spec.Mounts = append(slices.Clip(o.Spec.Mounts), Mount{Target: HomeTarget, Workspace: &WorkspaceSource{Name: name, Template: template}})
 }
 
 // KeepsHome reports whether [MountBinding.AddHome] has added the mount.

@@ -1727,6 +1727,11 @@ func (in *SandboxStatus) DeepCopyInto(out *SandboxStatus) {
 	*out = *in
 	in.Since.DeepCopyInto(&out.Since)
 	in.Failure.DeepCopyInto(&out.Failure)
+	if in.HomeSize != nil {
+		in, out := &in.HomeSize, &out.HomeSize
+		x := (*in).DeepCopy()
+		*out = &x
+	}
 	in.Avoided.DeepCopyInto(&out.Avoided)
 }
 

@@ -50,7 +50,10 @@ func (f *checkpointFlag) Set(text string) error {
 		workspace, text = before, after
 	}
 	number, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || number < 0 {
+	switch {
+	case workspace != "" && number < 1:
+		return errors.New("must be WORKSPACE:NUMBER, with a number that `node-mounts checkpoints` lists for that workspace")
+	case err != nil, number < 0:
 		return errors.New("must be a number that `node-mounts checkpoints` lists, or 0")
 	}
 	f.selected = &client.Checkpoint{Workspace: workspace, Number: number}

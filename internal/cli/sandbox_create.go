@@ -26,6 +26,7 @@ type sandboxCreateOptions struct {
 	client.SandboxOptions
 	workspaces, secrets, mounts []string
 	size, homeSize              sizeflag.Flag
+	noHome                      bool
 }
 
 func newSandboxCreate() *cobra.Command {
@@ -44,7 +45,10 @@ spec.mounts as YAML, such as a workspace that starts from a repository.`,
     --mount '{target: app, workspace: {name: app, template: {git: {url: https://github.com/acme/app, commit: main}}}}'`,
 		Args: cmdline.ArgsBetween(1, 1, "a POOL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.Pool, o.Home.Size = args[0], o.homeSize.Size
+			o.Pool = args[0]
+			if cmd.Flags().Changed("no-home") || o.homeSize.Size != nil {
+				o.Home = &v1alpha1.SandboxHome{Disabled: o.noHome, Size: o.homeSize.Size}
+			}
 			if err := o.parseMounts(); err != nil {
 				return cmdline.Usage(err, "")
 			}
@@ -63,7 +67,7 @@ spec.mounts as YAML, such as a workspace that starts from a repository.`,
 	f.DurationVar(&o.Lifetime, "lifetime", client.DefaultLifetime, "end a sandbox without an idle timeout after so long")
 	checkDuration(cmd, "lifetime", time.Second, maxAPIDuration)
 	f.Var(&o.homeSize, "home-size", "size of the workspace that keeps $HOME, with --idle-timeout (default: 1Gi)")
-	f.BoolVar(&o.Home.Disabled, "no-home", false, "let sleep delete $HOME")
+	f.BoolVar(&o.noHome, "no-home", false, "let sleep delete $HOME; --no-home=false keeps it again")
 	f.BoolVar(&o.Replace, "replace", false, "end the Pod of a running sandbox that has other mounts")
 	o.addSandboxFlags(cmd)
 	return cmd

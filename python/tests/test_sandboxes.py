@@ -275,6 +275,8 @@ def test_the_cli_and_python_share_a_sandbox(served: Cluster, sandboxes: Any, war
     assert "ReplacementRequired" in cli(served, *create).stderr
 
     run("suspend", warm.name)
+    assert "PolicyDenied" in cli(served, *create, "--secret=keys=ada-keys", "--home-size=4Ti").stderr  # and is undone
+    run("suspend", warm.name)
     assert [o["status"]["sandbox"]["phase"] for o in run("list", "--selector=run=7")] == ["Asleep"]
     run("revoke", warm.name, "keys")
     with pytest.raises(NodeMountsError, match="SecretWithdrawn"):
@@ -331,6 +333,32 @@ def test_another_request_for_the_target_of_home_wins(served: Cluster, sandboxes:
     until(lambda: "workspace" not in agent.granted().get("agent", ["workspace"]))
     path = served.path("mountbindings", sandbox.claim_name)
     until(lambda: [m["state"] for m in served.call("GET", path)["status"]["mounts"]] == ["Skipped", "Mounted"])
+
+
+def test_a_new_workspace_never_gets_the_home_of_its_predecessor(
+    served: Cluster, sandboxes: Any, mounts: Client, warm: WarmPool
+) -> None:
+    sandbox = start(sandboxes, warm, idle_timeout=3600)
+    sandbox.suspend()
+    directory = workspace_directory(served, sandbox.home)
+    mounts.delete_workspace(warm.name, retain=True, user="ada")
+    served.call("DELETE", served.path("mountbindings", sandbox.claim_name))  # as the garbage collector would
+    successor = [Workspace("app", warm.name, size="16Mi", temporary=True)]
+    with pytest.raises(NodeMountsError, match="RetainedDataConflict"):
+        sandboxes.create_sandbox(warm.name, mounts=successor, idle_timeout=3600)
+    until(lambda: any(r.name == warm.name for r in mounts.retained()))
+    mounts.purge(next(r for r in mounts.retained() if r.name == warm.name))
+    sandbox = sandboxes.create_sandbox(warm.name, mounts=successor, idle_timeout=3600)
+    assert read_head(directory)["purged"]
+    assert workspace_directory(served, sandbox.home) != directory
+
+
+def test_a_mount_beneath_home_names_the_way_out(sandboxes: Any, warm: WarmPool) -> None:
+    mounts = [Secret("agent/keys", "ada-keys"), Workspace("app", warm.name, size="16Mi")]
+    with pytest.raises(NodeMountsError, match=r"(?s)TargetTaken: agent: .*agent/keys is beneath.*keep_home=False"):
+        sandboxes.create_sandbox(warm.name, mounts=mounts, idle_timeout=3600)
+    assert warm.assigned == []
+    assert sandboxes.create_sandbox(warm.name, mounts=mounts, idle_timeout=3600, keep_home=False).home is None
 
 
 @pytest.mark.parametrize("way", ["purged", "temporary", "purged later"])

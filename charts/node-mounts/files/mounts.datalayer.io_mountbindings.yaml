@@ -1204,8 +1204,8 @@ spec:
                     minProperties: 1
                     properties:
                       disabled:
-                        description: disabled leaves $HOME on the disk of the next
-                          Pod, so that sleep deletes it.
+                        description: disabled leaves $HOME on the Pod's disk, so that
+                          sleep deletes it.
                         type: boolean
                       fork:
                         description: fork is a checkpoint of another sandbox's $HOME,
@@ -1656,9 +1656,15 @@ spec:
                     type: boolean
                   home:
                     description: home is the name of the Workspace that keeps $HOME,
-                      which spec.mounts does not list.
+                      and is mounted unless spec.mounts has the target "agent".
                     maxLength: 1024
                     minLength: 1
+                    type: string
+                  homeSize:
+                    description: homeSize is spec.sandbox.home.size as of the last
+                      wake.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                     type: string
                   moves:
                     description: moves is how many Pods the present start has left,

@@ -24,6 +24,7 @@ var (
 	commandOrDerived = regexp.MustCompile("`[^`]*`|\\b" + prefixPattern + `|\b` + escapeMark + `[-a-z0-9]+`)
 	plainName        = regexp.MustCompile(`^[-\w.:@+=]+$`) // no shell or terminal interprets these characters
 	dnsName          = regexp.MustCompile(`^` + dnsLabel + `(\.` + dnsLabel + `)*$`)
+	homeName         = regexp.MustCompile(`^` + homeMark + `[0-9a-f]{32}$`)
 	needsEscape      = regexp.MustCompile(`[^a-z0-9]`)
 )
 
@@ -59,8 +60,8 @@ func Home(prefix, sandbox string) string {
 	return fmt.Sprintf("%s%s%.16x", prefix, homeMark, sha256.Sum256([]byte(sandbox)))
 }
 
-// IsHome reports whether a name looks like a result of Home.
-func IsHome(name string) bool { return strings.HasPrefix(Plain(name), homeMark) }
+// IsHome reports whether a name has the form of a result of Home.
+func IsHome(name string) bool { return homeName.MatchString(Plain(name)) }
 
 // Split returns the prefix of an object's name, or "", and the name that its user has chosen.
 func Split(name string) (prefix, plain string) {

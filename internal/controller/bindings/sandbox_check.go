@@ -29,6 +29,9 @@ func (s *shared) checkBeforeClaim(ctx context.Context, o *v1alpha1.MountBinding)
 	var waiting v1alpha1.SandboxFailure
 	var charged desiredState
 	for _, m := range o.Spec.Mounts {
+		if o.MountsHome() && strings.HasPrefix(m.Target, v1alpha1.HomeTarget+"/") {
+			return v1alpha1.SandboxFailure{Reason: v1alpha1.ReasonTargetTaken, Message: "the mount " + m.Target + " is beneath it", Target: v1alpha1.HomeTarget}
+		}
 		if usesPodLabels(m) {
 			continue
 		}

@@ -58,18 +58,6 @@ func (s *shared) newSpec(t template) v1alpha1.WorkspaceSpec {
 	return *spec
 }
 
-// withLifetimeOfWorkdir makes the spec of a new $HOME temporary if its workdir is, and returns any other as it is.
-func (s *shared) withLifetimeOfWorkdir(t template, spec v1alpha1.WorkspaceSpec) v1alpha1.WorkspaceSpec {
-	spec.HomeOf = t.HomeOf
-	if workdir := s.cachedWorkspace(t.object.Namespace, t.HomeOf); workdir != nil {
-		spec.Temporary = workdir.Spec.IsTemporary()
-		if spec.Fork != nil {
-			spec.Fork.Persistent = !spec.Temporary
-		}
-	}
-	return spec
-}
-
 // applySettings gives a spec that the template continues the template's save interval, TTL, history, location and Secret.
 func (t template) applySettings(spec *v1alpha1.WorkspaceSpec) {
 	t.Relocate(spec)

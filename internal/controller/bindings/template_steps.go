@@ -3,7 +3,6 @@ package bindings
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -41,7 +40,7 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 	switch {
 	case t.object.Spec.Sandbox != nil && !t.object.IsAwake(): // the cleanup of a failed start would miss a new workspace
 		return stepNone, waitingProblem("waiting for the sandbox to wake")
-	case t.HomeOf != "" && !s.hasFinalWorkdir(t.object):
+	case t.HomeOf != "" && !s.mayHaveHome(t, w):
 		return stepNone, waitingProblem("waiting for the Workspace %s, to which $HOME belongs", t.HomeOf)
 	case w == nil:
 		return stepCreate, s.checkCreation(t)
@@ -53,6 +52,8 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepDelete, s.checkReplacement(t, w)
 	case w.Status.Abandoned:
 		return stepNone, waitingProblem("waiting for the Workspace %s to be replaced", t.name)
+	case w.DeletionTimestamp != nil && t.HomeOf != "":
+		return stepNone, waitingProblem("waiting for the deletion of the earlier $HOME: `kubectl describe workspace %s` says why", t.name)
 	case w.DeletionTimestamp != nil:
 		return stepNone, terminatingProblem(t.name)
 	case w.IsExpiring(): // it may be too late to keep it, and the template would not be applied again
@@ -67,19 +68,6 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepUpdate, s.checkUpdate(t, w)
 	}
 	return stepNone, nil
-}
-
-// hasFinalWorkdir reports whether a sandbox's workdir exists, and will not be replaced, which could purge its $HOME.
-func (s *shared) hasFinalWorkdir(o *v1alpha1.MountBinding) bool {
-	w := s.cachedWorkspace(o.Namespace, o.Workdir())
-	if w == nil || w.DeletionTimestamp != nil {
-		return false
-	}
-	isReplaced := w.Spec.Abandon == w.UID || slices.ContainsFunc(o.Spec.Mounts, func(m v1alpha1.Mount) bool {
-		t, hasTemplate := templateOf(o, m)
-		return hasTemplate && t.name == w.Name && !t.Continues(w.EffectiveSpec())
-	})
-	return w.Opened() || !isReplaced
 }
 
 // templateProblem returns why a mount cannot have w, which may be nil, as its template asks.

@@ -3,6 +3,7 @@ package sandboxes
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -242,8 +243,10 @@ func (c *Controller) write(ctx context.Context, f Facts, o *v1alpha1.MountBindin
 		return c.patch(ctx, o, fields{"labels": fields{v1alpha1.AsleepLabel: "true", v1alpha1.OwnerLabel: nil}, "ownerReferences": owners}, nil)
 	case takeOver:
 		return c.patch(ctx, w, fields{}, fields{"takeover": w.Status.Writer})
-	default:
+	case abandon:
 		return c.patch(ctx, w, fields{}, fields{"abandon": w.UID})
+	default:
+		return errors.ErrUnsupported
 	}
 }
 

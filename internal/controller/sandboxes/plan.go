@@ -66,11 +66,11 @@ func makePlan(f Facts) plan {
 	p.state = &p.status.Sandbox
 	if !f.IsSynced {
 		p.notReady(v1alpha1.ReasonInProgress, "waiting for the controller to list the SandboxClaims and the Workspaces: if that lasts, see its log")
-		p.isPast(f.now.Add(time.Second))
+		p.dueAt = f.now.Add(time.Second)
 		return p.plan
 	}
 	p.describePod()
-	p.describeHome()
+	p.state.Home, p.state.HomeSize = f.Object.KeptHome()
 	p.spreadTakeovers()
 	p.followRequests()
 	// Each step can enter the phase of a later one.
@@ -198,14 +198,6 @@ func (p *planner) describePod() {
 	}
 }
 
-// describeHome records what [v1alpha1.MountBinding.AddHome] has decided, in the same status as the wake request.
-func (p *planner) describeHome() {
-	p.state.Home = ""
-	if i := slices.IndexFunc(p.Object.Spec.Mounts, v1alpha1.Mount.KeepsHome); i >= 0 {
-		p.state.Home = p.Object.Spec.Mounts[i].Workspace.Name
-	}
-}
-
 // spreadTakeovers takes all of the sandbox's workspaces from a Pod from which one has been taken over. The sandbox could
 // otherwise neither continue nor get another Pod.
 func (p *planner) spreadTakeovers() {
@@ -265,7 +257,7 @@ func (p *planner) isPast(t time.Time) bool {
 
 // note records a failure. One with the same reason keeps its time.
 func (p *planner) note(failure v1alpha1.SandboxFailure) {
-	if failure.Target == v1alpha1.HomeTarget && p.state.Home != "" {
+	if failure.Target == v1alpha1.HomeTarget && p.Object.MountsHome() {
 		failure.Message = "a workspace keeps $HOME through sleep, unless the caller opts out: " + failure.Message
 	}
 	failure.Message = fmt.Sprintf("%.*s", v1alpha1.MaxStatusMessage, failure.Message)

@@ -2,6 +2,7 @@ package workspaces
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -10,17 +11,46 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/predicate"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/controller/catalog"
+	"github.com/datalayer/node-mounts/internal/controller/retention"
 	"github.com/datalayer/node-mounts/internal/controller/workers"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // The workspace that keeps a sandbox's $HOME expires once its workdir is gone. retention/homes.go purges the two together.
 
+// purgeHome reports whether the deletion of w need not wait for its $HOME. One that forks need is purged after the last.
+func (r *reconciler) purgeHome(ctx context.Context, w *v1alpha1.Workspace) (isDone bool, _ error) {
+	err := r.retention.PurgeHomeWith(ctx, w)
+	switch {
+	case errors.Is(err, retention.ErrHasHome):
+		return false, nil
+	case errors.Is(err, retention.ErrHasForks):
+		return true, nil
+	}
+	return err == nil, err
+}
+
+// purgeEarlierHome returns a problem while a workspace that starts afresh would get the $HOME of a predecessor.
+func (r *reconciler) purgeEarlierHome(ctx context.Context, w *v1alpha1.Workspace) error {
+	err := r.retention.PurgeEarlierHome(ctx, w)
+	switch {
+	case errors.Is(err, retention.ErrHasHome):
+		return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the purge of the $HOME of an earlier workspace with this name")
+	case errors.Is(err, retention.ErrHasForks):
+		return access.Problemf(v1alpha1.ReasonCheckpointPinned, "the $HOME of an earlier workspace with this name cannot be purged, because %v", err)
+	}
+	return err
+}
+
 // hasWorkdir reports whether w is a $HOME whose workdir exists. Only the API server can show that it does not.
 func (r *reconciler) hasWorkdir(ctx context.Context, w *v1alpha1.Workspace) (bool, error) {
+	if w.Spec.HomeOf == "" {
+		return false, nil
+	}
 	if !r.lacksWorkdir(w.Namespace, w.Spec.HomeOf) {
-		return w.Spec.HomeOf != "", nil
+		return true, nil
 	}
 	err := r.Reader.Get(ctx, client.ObjectKey{Namespace: w.Namespace, Name: w.Spec.HomeOf}, &v1alpha1.Workspace{})
 	if client.IgnoreNotFound(err) != nil {

@@ -182,6 +182,9 @@ func (r *reconciler) prepare(ctx context.Context, w *v1alpha1.Workspace) (record
 	if err := checkExpectsNoData(w); err != nil {
 		return records.Record{}, err
 	}
+	if err := r.purgeEarlierHome(ctx, w); err != nil {
+		return records.Record{}, err
+	}
 	switch {
 	case w.Spec.Fork != nil:
 		return r.createFork(ctx, w, own, allowed)

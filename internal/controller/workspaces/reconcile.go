@@ -169,13 +169,13 @@ func (r *reconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v
 	}
 	if isDeleted {
 		err := r.retention.PurgeIfRequested(ctx, w, p.seenWriter)
-		if err == nil {
-			err = r.retention.PurgeHomeWith(ctx, w)
-		}
-		if errors.Is(err, retention.ErrHasForks) || errors.Is(err, retention.ErrHasHome) { // the end of each causes a reconcile
+		if errors.Is(err, retention.ErrHasForks) { // the status names them, and the end of each causes a reconcile
 			return nil
 		}
 		if err != nil {
+			return err
+		}
+		if isDone, err := r.purgeHome(ctx, w); !isDone {
 			return err
 		}
 	}

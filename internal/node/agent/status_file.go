@@ -66,7 +66,7 @@ func (r *reconciler) rewinds() map[string]statusfile.Rewind {
 // homeTarget returns statusfile.Status.Home.
 func (r *reconciler) homeTarget() string {
 	for _, c := range r.workspaces() {
-		if c.Mounted && objectname.IsHome(c.Workspace) {
+		if ref, _ := grant.ParseObjectRef(c.Workspace); c.Mounted && objectname.IsHome(ref.Name) {
 			return c.Target
 		}
 	}

@@ -72,7 +72,7 @@ class Binding:
         self.failing_saves = find_condition(o, "Saved", "False")
         sandbox, state = o["spec"].get("sandbox", {}), o.get("status", {}).get("sandbox", {})
         self.is_sandbox = bool(sandbox)
-        self.home: str | None = None if HOME_TARGET in self.entries else state.get("home")
+        self.home: str | None = None if HOME_TARGET in self.entries else state.get("home")  # the workspace's name
         home = {HOME_TARGET: {"target": HOME_TARGET, "workspace": {"name": self.home}}} if self.home else {}
         self.mounts: dict[str, Json] = self.entries | home  # with the one that the controller adds
         self.phase: str = state.get("phase", "")  # of a sandbox, once the controller has acted on its spec

@@ -359,7 +359,7 @@ class Operations:
             with self._races.suppressed():
                 affected = []
                 for binding in await read():
-                    if binding.home and HOME_TARGET in targets:
+                    if binding.home and HOME_TARGET in targets and HOME_TARGET not in self._awaited:
                         remedy = "Call suspend(), and then create_sandbox() with keep_home=False."
                         raise invalid_argument("targets", "it keeps the sandbox's $HOME", HOME_TARGET, remedy)
                     present = found.setdefault(binding.name, set())
@@ -377,7 +377,7 @@ class Operations:
         for binding in affected:
             with unless_not_found():  # it is deleted with its Pod or its claim
                 await self.until_unmounted(binding, targets)
-                unconfirmed -= found[binding.name]
+                unconfirmed -= found[binding.name] - binding.mounts.keys()  # $HOME returns in place of a mount
         for target in unconfirmed:
             await self.workspaces.until_released(self._awaited[target], namespace, statuses[target])
         for name in self._awaited.values():
@@ -398,6 +398,7 @@ class Operations:
         def remaining(b: Binding) -> list[Json]:
             removed = (target for target in targets if target not in b.entries)
             statuses = [b.status(target) for target in removed if target in b.statuses or not b.is_current]
+            statuses = [s for s in statuses if s["target"] not in b.mounts or s["state"] == "Pending"]
             return sorted(statuses, key=lambda status: status["reason"] != "Held")
 
         def is_over(b: Binding) -> bool:

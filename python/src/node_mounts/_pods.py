@@ -1,7 +1,6 @@
 """Finds out why a Pod does not run.
 
-internal/k8s/podinfo/problem.go writes the same causes into MountBindings, which a sandbox lacks until its Pod is ready.
-Both pass that package's testdata/problems.yaml.
+internal/k8s/podinfo/problem.go writes the same causes into MountBindings. Both pass its testdata/problems.yaml.
 """
 
 import re

@@ -213,11 +213,11 @@ class AsyncSandbox(SdkSandbox):
 
         Raises `LimitExceededError` if the workspace would exceed 16 pins or its history budget.
         """
-        await run_async(self._session.pin(checkpoint, target, to_seconds(timeout)))
+        await run_async(self._session.set_pin(checkpoint, target, True, to_seconds(timeout)))
 
     async def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Removes a checkpoint's pin, if any."""
-        await run_async(self._session.unpin(checkpoint, target, to_seconds(timeout)))
+        await run_async(self._session.set_pin(checkpoint, target, False, to_seconds(timeout)))
 
     async def diff(
         self,
@@ -350,7 +350,7 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
         mounts: Sequence[Mount] = (),
         shutdown_after_seconds: Duration = DEFAULT_LIFETIME,
         idle_timeout: Duration | None = None,
-        keep_home: bool = True,
+        keep_home: bool | None = None,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -399,7 +399,8 @@ class AsyncSandboxClient(SdkClient[AsyncSandbox]):
 
         With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
         a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes. It keeps `$HOME` in a
-        workspace of `home_size`, by default 1Gi, unless it has a root, a mount at "agent", or `keep_home=False`.
+        workspace of `home_size`, by default 1Gi, unless it has a root, a mount at "agent", or `keep_home=False`. A
+        call that passes neither keeps the sandbox's setting.
 
         Raises `MountError` if a mount fails. The controller cleans up after a failed or canceled call.
         """

@@ -51,7 +51,7 @@ class Claims:
         mounts: Sequence[Mount],
         lifetime: Duration,
         idle_timeout: Duration | None,
-        keep_home: bool,
+        keep_home: bool | None,
         token_key: str | None,
     ) -> None:
         token_key = token_key or os.environ.get(TOKEN_KEY_VARIABLE)

@@ -66,7 +66,7 @@ class Record(Binding):
             return None
         error = mount_error(failure["reason"], failure.get("message", ""), failure.get("target"))
         if self.home and error.target == HOME_TARGET:
-            error.remedy += " create_sandbox() takes home_size=, or keep_home=False."
+            error.remedy += " To do without $HOME, pass keep_home=False. home_size= sets its size."
         return error
 
     def renewal(self, seconds: float, below: float) -> Json:

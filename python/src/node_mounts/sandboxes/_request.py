@@ -14,12 +14,14 @@ from .._errors import invalid_argument, mount_error, warn
 from .._input import clean_size
 from .._mounts import Mount, Workspace, generated_names
 from .._object_names import Names
-from .._types import Json
+from .._types import Checkpoint, Json
 
 # A working day. The SDK's adapters never extend a sandbox, so a short default would end those that are in use.
 DEFAULT_LIFETIME = 8 * 3600
 # The SDK's default of sandbox_ready_timeout.
 READY_TIMEOUT = 180
+# Starts the plain name of a workspace that keeps a $HOME.
+HOME_MARK = "h--"
 # The fields of spec.sandbox that describe its next Pod.
 POD_FIELDS = ("pool", "podLabels", "podAnnotations", "env", "volumeClaimTemplates", "home")
 
@@ -55,7 +57,7 @@ def pod_options(
     pod_labels: dict[str, str] | None = None,
     pod_annotations: dict[str, str] | None = None,
     env: dict[str, str] | None = None,
-    keep_home: bool = True,
+    keep_home: bool | None = None,
     home_size: str | int | None = None,
 ) -> Json:
     """Returns the POD_FIELDS for these arguments of create_sandbox."""
@@ -65,7 +67,8 @@ def pod_options(
     variables = [{"name": name, "value": value} for name, value in (env or {}).items()]
     volumes = volume_claim_templates and json.dumps(volume_claim_templates)
     home: Json = {} if home_size is None else {"size": clean_size("home_size", str(home_size), HOME_TARGET)}
-    values = warmpool, pod_labels, pod_annotations, variables, volumes, home if keep_home else {"disabled": True}
+    home |= {} if keep_home is None else {"disabled": not keep_home}
+    values = warmpool, pod_labels, pod_annotations, variables, volumes, home
     return {key: value for key, value in zip(POD_FIELDS, values, strict=True) if value}
 
 
@@ -90,6 +93,7 @@ class Request:
     annotations: dict[str, str] = field(default_factory=dict)
     mounts: Sequence[Mount] = ()
     workdir: str | None = None
+    home_start: Checkpoint | None = None  # of the $HOME that a new sandbox inherits
     lifetime: int = DEFAULT_LIFETIME
     idle_timeout: int | None = None
     ready_timeout: float = READY_TIMEOUT
@@ -111,6 +115,9 @@ class Request:
         if self.idle_timeout is not None and self.name:
             message = "with idle_timeout, the workspace determines the claim's name"
             raise invalid_argument("claim_name", message, remedy="Omit claim_name.")
+        home = workspace.fork.others.get(HOME_TARGET) if isinstance(workspace, Workspace) and workspace.fork else None
+        if home and home.workspace.startswith(HOME_MARK):  # and not a workspace of the caller's at that target
+            request = replace(request, home_start=home)
         if self.name:
             return request
         if not isinstance(workspace, Workspace):

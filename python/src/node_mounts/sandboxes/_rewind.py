@@ -16,7 +16,7 @@ from .._operations import Operations
 from .._types import Checkpoint, Process, Rewound
 from ._pause import pause
 from ._runtime import Runtime
-from ._session import Session
+from ._session import Session, at_target
 
 # How often a rewind is requested while the node finds a user of the workspace that the sandbox has not reported.
 ATTEMPTS = 3
@@ -57,10 +57,10 @@ class Rewind:
         session = self._session
         targets = await self._targets(target, checkpoint)
         others = checkpoint.others if isinstance(checkpoint, Checkpoint) else {}
-        goals = {t: others.get(t, checkpoint) for t in targets}
-        if len(targets) > 1 and not others:
-            remedy = "Pass a result of checkpoint(), or rewind each workspace to its own checkpoint."
-            raise invalid_argument("checkpoint", "it stands for only one workspace", remedy=remedy)
+        goals = {t: at_target(checkpoint, t) for t in targets}
+        if len(unpaired := [t for t in targets if t not in others]) > 1:
+            remedy = "Pass what checkpoint() has returned while all were mounted, or rewind each to its own checkpoint."
+            raise invalid_argument("checkpoint", f"it stands for only one of {unpaired}", remedy=remedy)
         rewound = await self._run_all(
             targets,
             lambda t: self._check_kept(goals[t], t),

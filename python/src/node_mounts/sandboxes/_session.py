@@ -37,6 +37,11 @@ class SameMount(Mount):
         return self.entry
 
 
+def at_target(checkpoint: Checkpoint | int, target: str | None) -> Checkpoint | int:
+    """Returns the checkpoint of that target which was saved together with this one, or else this one."""
+    return checkpoint.others.get(target or "", checkpoint) if isinstance(checkpoint, Checkpoint) else checkpoint
+
+
 class Session:
     """One sandbox, and not a later one of the same name. Timeouts are in seconds.
 
@@ -375,6 +380,9 @@ class Session:
         """Makes all requests before it waits, so that the saves run concurrently."""
         history = self._call(timeout).history
         workspaces = {target: self.workspace_at(target) for target in targets}
+        is_optional = self.record.home and not self.record.is_awake and len(targets) > 1
+        if is_optional and not await self._call(timeout).workspaces.exists(str(self.record.home), self.claim.namespace):
+            workspaces.pop(HOME_TARGET, None)  # its user has erased it, and the next wake creates it again
         requests = {target: await history.request_save(name, note, self.user) for target, name in workspaces.items()}
         return {target: await history.until_saved(o) for target, o in requests.items()}
 
@@ -382,13 +390,9 @@ class Session:
         workspace = await self._find_workspace(target, None, timeout)
         return await self._call(timeout).export(None, workspace, self.user).checkpoints()
 
-    async def pin(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> None:
-        workspace = await self._find_workspace(target, checkpoint, timeout)
-        await self._call(timeout).history.pin(workspace, checkpoint, self.user)
-
-    async def unpin(self, checkpoint: Checkpoint | int, target: str | None, timeout: float) -> None:
-        workspace = await self._find_workspace(target, checkpoint, timeout)
-        await self._call(timeout).history.unpin(workspace, checkpoint, self.user)
+    async def set_pin(self, checkpoint: Checkpoint | int, target: str | None, is_pinned: bool, timeout: float) -> None:
+        workspace, history = await self._find_workspace(target, checkpoint, timeout), self._call(timeout).history
+        await (history.pin if is_pinned else history.unpin)(workspace, at_target(checkpoint, target), self.user)
 
     async def diff(self, since: Checkpoint | int | None, target: str | None, ignored: bool, timeout: float) -> Diff:
         export = await self._present_state(since, target, timeout)
@@ -408,7 +412,8 @@ class Session:
         """Saves a workspace, because only the store can be read."""
         call = self._call(timeout)
         workspace = await self._find_workspace(target, since, timeout)
-        return call.export(None, workspace, self.user, await call.history.save(workspace, None, self.user), since)
+        present = await call.history.save(workspace, None, self.user)
+        return call.export(None, workspace, self.user, present, since and at_target(since, target))
 
     def request_for_fork(self, mounts: Sequence[Mount], starts: dict[str, Checkpoint], workdir: str | None) -> Request:
         """Returns a request for a sandbox like this one, whose workspaces are nameless forks of these checkpoints."""
@@ -419,12 +424,11 @@ class Session:
             return Workspace(mount.target, fork=start, **options) if start else mount
 
         pod = {key: self.record.spec[key] for key in POD_FIELDS if key in self.record.spec}
-        home = {key: value for key, value in pod.pop("home", {}).items() if key != "fork"}
-        if self.record.home and (start := starts.get(HOME_TARGET)) and start.number:
-            home["fork"] = {"workspace": self.record.home, "checkpoint": start.number, "digest": start.digest}
-        pod |= {"home": home} if home else {}
+        if home := {key: value for key, value in pod.pop("home", {}).items() if key != "fork"}:
+            pod["home"] = home
         request = replace(self.request, name="", if_awake=IfAwake.FAIL, pod=pod, labels=self.record.labels)
-        return replace(request, mounts=[forked(mount) for mount in mounts], workdir=workdir)
+        home_start = starts.get(HOME_TARGET) if self.record.home else None
+        return replace(request, mounts=[forked(mount) for mount in mounts], workdir=workdir, home_start=home_start)
 
     async def fork(self, checkpoint: Checkpoint | int | None, timeout: float) -> Request:
         """Saves the workspaces, except that of the checkpoint, and returns a request for a fork of all."""

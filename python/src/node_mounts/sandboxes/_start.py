@@ -162,6 +162,10 @@ class Start:
         metadata = {"namespace": request.namespace, "name": request.name, "labels": request.labels}
         sandbox = {"workdir": request.workdir, "idleTimeoutSeconds": request.idle_timeout, **request.pod}
         sandbox |= {"wakeRequest": 1, "awakeUntil": time_after(self._seconds(request.idle_timeout))}
+        if (start := request.home_start) and start.number:
+            name = Names(self._call.policy, request.user).to_object(start.workspace)
+            fork = {"workspace": name, "checkpoint": start.number, "digest": start.digest}
+            sandbox["home"] = request.pod.get("home", {}) | {"fork": fork}
         spec = {"pods": {"sandboxClaim": request.name}, "mounts": list(self.entries.values()), "sandbox": sandbox}
         with naming_arguments(request.mounts, list(self.entries)):
             o = await self._call.api.create(BINDINGS, metadata | {"annotations": annotations}, self.access | spec)
@@ -188,6 +192,7 @@ class Start:
         sandbox = {"workdir": record.spec.get("workdir", request.workdir)}
         if not is_adding:
             sandbox = {"workdir": request.workdir} | {key: request.pod.get(key) for key in POD_FIELDS}
+            sandbox["home"] = sandbox["home"] or record.spec.get("home")
         if keeps_pod:
             sandbox["idleTimeoutSeconds"] = record.spec.get("idleTimeoutSeconds", idle_timeout)
             if idle_timeout or not is_adding:

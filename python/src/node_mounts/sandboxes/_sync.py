@@ -213,11 +213,11 @@ class Sandbox(SdkSandbox):
 
         Raises `LimitExceededError` if the workspace would exceed 16 pins or its history budget.
         """
-        run_blocking(self._session.pin(checkpoint, target, to_seconds(timeout)))
+        run_blocking(self._session.set_pin(checkpoint, target, True, to_seconds(timeout)))
 
     def unpin(self, checkpoint: Checkpoint | int, *, target: str | None = None, timeout: Duration = 120) -> None:
         """Removes a checkpoint's pin, if any."""
-        run_blocking(self._session.unpin(checkpoint, target, to_seconds(timeout)))
+        run_blocking(self._session.set_pin(checkpoint, target, False, to_seconds(timeout)))
 
     def diff(
         self,
@@ -350,7 +350,7 @@ class SandboxClient(SdkClient[Sandbox]):
         mounts: Sequence[Mount] = (),
         shutdown_after_seconds: Duration = DEFAULT_LIFETIME,
         idle_timeout: Duration | None = None,
-        keep_home: bool = True,
+        keep_home: bool | None = None,
         token_key: str | None = None,
         progress: Callable[[Progress], object] = log_progress,
         **options: Any,
@@ -399,7 +399,8 @@ class SandboxClient(SdkClient[Sandbox]):
 
         With `idle_timeout`, the sandbox sleeps after that many seconds without use, and the next command wakes it. Such
         a sandbox ignores `shutdown_after_seconds`, and is not terminated when the client closes. It keeps `$HOME` in a
-        workspace of `home_size`, by default 1Gi, unless it has a root, a mount at "agent", or `keep_home=False`.
+        workspace of `home_size`, by default 1Gi, unless it has a root, a mount at "agent", or `keep_home=False`. A
+        call that passes neither keeps the sandbox's setting.
 
         Raises `MountError` if a mount fails. The controller cleans up after a failed or canceled call.
         """

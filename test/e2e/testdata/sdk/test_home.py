@@ -58,16 +58,41 @@ def test_a_caller_replaces_empties_or_omits_home(sleepers, store, ada):
         sandbox.unmount("agent")
     sandbox.mount(Workspace("agent", "own", size="16Mi"))
     assert (output(sandbox, "ls -A ~"), sandbox.home) == ("", None)
+    sandbox.unmount("agent")
+    assert output(sandbox, "ls ~ | xargs") == "kept large"
+    sleepers.create_sandbox(POOL, **ada.call, home_size="32Mi")  # applies to the next Pod, so no node must grow it
     sandbox.suspend()
 
-    sandbox = sleepers.create_sandbox(POOL, **ada.call, keep_home=False)
-    assert (output(sandbox, "ls -A ~"), sandbox.home) == ("", None)
-    sandbox.suspend()
+    for options in ({"keep_home": False}, {}):
+        sandbox = sleepers.create_sandbox(POOL, **ada.call, **options)
+        assert (output(sandbox, "ls -A ~"), sandbox.home) == ("", None)
+        sandbox.suspend()
 
     sandbox = sleepers.create_sandbox(POOL, **ada.call, home_size="64Mi")
     assert output(sandbox, "head -c 20m /dev/zero >~/large; ls ~ | xargs") == "kept large"
     sandbox.suspend()
     store.delete_workspace(sandbox.home, user=ada.name)
+    assert sandbox.checkpoint().others == {}
+    assert output(sandbox, "ls ~") == ""
+    sandbox.terminate()
+
+
+def test_a_named_fork_inherits_home_and_a_later_namesake_does_not(sleepers, store, ada):
+    parent = sleepers.create_sandbox(POOL, **ada.call)
+    output(parent, "touch ~/key")
+    before = parent.checkpoint()
+    branch = sleepers.create_sandbox(POOL, user=ada.name, mounts=[Workspace("app", "branch", fork=before)])
+    assert output(branch, "ls ~") == "key"
+    store.delete_workspace("branch", force=True, user=ada.name)
+
+    mounts = [Workspace("app", "copy", fork=before.others["agent"])]
+    sleepers.create_sandbox(POOL, user=ada.name, mounts=mounts, keep_home=False).terminate()
+    store.delete_workspace("app", force=True, user=ada.name)
+    with pytest.raises(NodeMountsError, match=r"CheckpointPinned: app: .*\$HOME of an earlier.*copy"):
+        sleepers.create_sandbox(POOL, **ada.call)
+    store.delete_workspace("copy", user=ada.name)
+    until(lambda: not homes_of(ada))
+    sandbox = sleepers.create_sandbox(POOL, **ada.call)
     assert output(sandbox, "ls ~") == ""
     sandbox.terminate()
 
@@ -89,13 +114,15 @@ def test_several_workspaces_are_rewound_together(sandboxes, ada):
     files = "cat ../lib/file file | xargs"
     output(sandbox, "echo 1 | tee file ../lib/file")
     before = sandbox.checkpoint("both")
+    sandbox.pin(before, target="lib")
     assert [c.note for c in sandbox.checkpoints(target="lib")][-1] == "both"
 
     output(sandbox, "echo 2 | tee file ../lib/file")
+    assert [change.path for change in sandbox.diff(before, target="lib")] == ["file"]
     with pytest.warns(WorkspaceWarning, match="NotRewound: lib") as warned:
         sandbox.rewind(before)
     assert (output(sandbox, files), len(warned)) == ("2 1", 1)
-    with pytest.raises(InvalidArgumentError, match="only one workspace"):
+    with pytest.raises(InvalidArgumentError, match="only one of"):
         sandbox.rewind(before.number, target=["app", "lib"])
 
     output(sandbox, "echo 3 >file; (cd ../lib; sleep 600 &)")

@@ -109,7 +109,7 @@ def test_other_mounts_apply_at_once(ada):
         replica(ada, mounts=[ada.app, Secret("other", "not-allowed")])
     assert output(without_keys, "ls") == "work"
     replica(ada, mounts=[KEYS, Workspace("more", "more", size="16Mi"), ada.app])
-    assert output(replica(ada), "echo /home/* $API_KEY") == f"/home/app /home/keys {ada.key}"
+    assert output(replica(ada), "echo /home/* $API_KEY") == f"/home/agent /home/app /home/keys {ada.key}"
     assert (output(old, "ls"), old.instance_id()) == ("work", instance)
 
     moved = replica(ada, mounts=[KEYS, replace(ada.app, target="moved")], replace=True)
@@ -264,7 +264,7 @@ def test_the_methods_of_a_sleeping_sandbox(ada, mounts):
     for method, argument in calls.items():
         fall_asleep(sandbox)
         method(argument)
-    assert output(sandbox, "echo * ../*") == "one ../app ../more ../scratch"
+    assert output(sandbox, "echo * ../*") == "one ../agent ../app ../more ../scratch"
     fall_asleep(sandbox)
     other = replica(ada, mounts=[scratch, ada.app])
     assert output(other, "ls ../scratch") == "kept"
