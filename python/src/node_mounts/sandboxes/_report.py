@@ -4,7 +4,7 @@ import json
 
 from k8s_agent_sandbox.models import ExecutionResult
 
-from .._bindings import Entries
+from .._bindings import HOME_TARGET, Entries
 from .._errors import mount_error, warn
 from ._request import is_copy
 
@@ -45,7 +45,7 @@ def apply_report(result: ExecutionResult, marker: str, sandbox: str, entries: En
         problem = mount_error(
             "NoSpace", f"it was full during a command in {sandbox}, whose writes may have failed", target
         )
-        problem.remedy = FULL_REMEDY
+        problem.remedy = FULL_REMEDY + (" For a kept $HOME, pass home_size=." if target == HOME_TARGET else "")
         warn(problem)
     timeout = {"timed_out": True, "exit_code": TIMED_OUT} if report.get("timedOut") else {}
     return result.model_copy(update={"stderr": stderr} | timeout)

@@ -2145,19 +2145,20 @@ spec:
   validations:
     - expression: >-
         request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds) || has(dyn(oldObject).spec.ttlSeconds) ||
-        dyn(oldObject).spec.?temporary.orValue(false) ||
+        dyn(oldObject).spec.?temporary.orValue(false) || has(dyn(oldObject).spec.homeOf) ||
         has(dyn(oldObject).spec.fork) && !dyn(oldObject).spec.fork.?persistent.orValue(false)
       reason: Forbidden
-      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
+      message: "the workspace controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds or spec.homeOf or is temporary, and a MountSnapshot that has spec.ttlSeconds: this request needs another account"
     - expression: >-
         request.operation == "DELETE" ||
         variables.keepsSpec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
-        variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&
+        variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key] ||
+        (key == "mounts.datalayer.io/purge" && has(dyn(oldObject).spec.homeOf))) &&
         object.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers)) ==
         oldObject.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers))
       reason: Forbidden
-      message: "the workspace controller of node-mounts may change only its own finalizers of this object and the annotation mounts.datalayer.io/store-id, and remove spec.saveNote: this request needs another account"
+      message: "the workspace controller of node-mounts may change only its own finalizers of this object and the annotation mounts.datalayer.io/store-id, remove spec.saveNote, and request the purge of a sandbox's $HOME: this request needs another account"
     # A reader sends the token of its export to the Service in the status, which could then fetch the files itself.
     - expression: >-
         request.resource.resource != "mountexports" ||
@@ -2540,6 +2541,9 @@ spec:
   matchConditions:
     - name: is-in-the-restricted-namespace
       expression: params.metadata.name == request.namespace
+    # A sandbox's $HOME counts as one with its workdir, which may be the last object that fits.
+    - name: is-not-a-home-from-the-controller
+      expression: '!has(dyn(object).spec.homeOf) || !authorizer.group("mounts.datalayer.io").resource("mountpolicies").check("provision").allowed()'
   variables:
     - name: spec
       expression: dyn(object).spec

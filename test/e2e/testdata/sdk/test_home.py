@@ -52,8 +52,8 @@ def test_home_survives_sleep_and_forks_inherit_it(sleepers, store, ada):
 
 def test_a_caller_replaces_empties_or_omits_home(sleepers, store, ada):
     sandbox = sleepers.create_sandbox(POOL, **ada.call, home_size="16Mi")
-    with pytest.warns(WorkspaceWarning, match="NoSpace: agent"):
-        sandbox.commands.run("touch ~/kept; head -c 20m /dev/zero >~/large")
+    with pytest.warns(WorkspaceWarning, match="(?s)NoSpace: agent.*home_size="):
+        sandbox.commands.run("touch ~/kept; head -c 20m /dev/zero >~/large; sleep 1; : >~/large")
     with pytest.raises(InvalidArgumentError, match="keep_home"):
         sandbox.unmount("agent")
     sandbox.mount(Workspace("agent", "own", size="16Mi"))

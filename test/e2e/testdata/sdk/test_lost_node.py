@@ -73,6 +73,7 @@ def test_one_call_continues_a_sandbox_whose_node_is_lost(ada):
             await follow(failure, client)
             continued = await sandboxes.create_sandbox(POOL)
             assert (await continued.commands.run("cat work")).stdout == "saved\n"
+            await continued.terminate()  # it has kept its idle timeout, so it outlives this client
 
     with pytest.warns(WorkspaceWarning, match="ChangesLost"):
         asyncio.run(main())
