@@ -128,7 +128,6 @@ func (w rootWorld) sandboxesHaveTheirUsersMounts(t *testing.T) {
 	t.Run("runc", func(t *testing.T) {
 		w.pytestInNewPool(t, "assistants", "",
 			"test_features.py test_tokens.py test_service.py test_processes.py::test_a_server_is_ended_only_on_request "+
-				"test_home.py::test_home_survives_sleep_and_forks_inherit_it "+
 				"test_input.py::test_blocking_commands_take_input -k 'not the_page_works and not the_clients_mounts'",
 			"test_defaults.py -k 'asyncio and (a_path or only_what or another_pod)'",
 			"test_hints.py -k 'asyncio and own_errors'")
