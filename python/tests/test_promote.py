@@ -156,13 +156,14 @@ class FakeSandbox:
     """A sandbox in which a server uses the parent, and writes a file when it is ended."""
 
     user = "ada"
-    awake = nullcontext
+    awake = in_use = nullcontext
 
     def __init__(self, family: Family, mounts: Client, monkeypatch: pytest.MonkeyPatch) -> None:
         self.running = [SERVER]
         self._family = family
         self._mounts = mounts
         self._session = self
+        self.workspaces = {"work": family.fork}
         monkeypatch.setattr(_rewind, "pause", self._pause)
 
     def promote(self, force: bool) -> Rewound:
@@ -178,20 +179,14 @@ class FakeSandbox:
     async def load(self, timeout: float) -> None:
         pass
 
-    def workspaces(self) -> dict[str, str]:
-        return {"work": self._family.parent}
-
-    def workdir(self) -> str:
-        return "work"
-
-    def target_of(self, target: str | None) -> str:
+    def target_of(self, *_: object) -> str:
         return "work"
 
     def workspace_at(self, target: str) -> str:
         return self._family.parent
 
-    async def checkpoint(self, *_: object) -> Checkpoint:
-        return self._mounts.save_workspace(self._family.fork, user="ada")
+    async def save(self, *_: object) -> dict[str, Checkpoint]:
+        return {"work": self._mounts.save_workspace(self._family.fork, user="ada")}
 
 
 def test_a_refusal_ends_no_process(mounts: Client, family: Family, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,6 +32,9 @@ class FakeSession:
     def workdir(self) -> None:
         return None
 
+    def needed_targets(self) -> set[str]:
+        return self.required
+
     async def wake(self) -> None:
         pass
 

@@ -29,6 +29,7 @@ func TestOnlyTheHomeOfAWorkdirCountsAsNoObject(t *testing.T) {
 	}
 }
 
+//soak:also workspaces
 func TestAPodKeepsTheHomeOfItsWakeUnlessAnotherMountIsThere(t *testing.T) {
 	random := soak.Rand(t)
 	workdir := v1alpha1.Mount{Target: "app", Workspace: &v1alpha1.WorkspaceSource{Name: "app"}}

@@ -66,9 +66,14 @@ class Rewind:
             lambda t: self._check_kept(goals[t], t),
             lambda t, _: self._call().history.rewind(session.workspace_at(t), goals[t], session.user),
         )
-        for other in session.other_workspaces(targets[0]) if target is None else ():
-            if other != HOME_TARGET and await self._has_changed(other, others.get(other), targets[0], checkpoint):
+        left = [t for t in session.other_workspaces(targets[0]) if t != HOME_TARGET] if target is None else []
+        for other in left:
+            if await self._has_changed(other, others.get(other), targets[0], checkpoint):
                 warn(mount_error("NotRewound", "this workspace keeps its changes since the checkpoint", other))
+        with suppress(NodeMountsError):  # without them, the undo warns of changes that precede it
+            if left:
+                present = await session.save(left, None, self._remaining())
+                return replace(rewound, previous=replace(rewound.previous, others=present))
         return rewound
 
     async def _has_changed(self, other: str, then: Checkpoint | None, target: str, goal: Checkpoint | int) -> bool:

@@ -100,7 +100,8 @@ def test_a_rewind_ends_the_processes_of_the_root(ada):
 
             with pytest.raises(WorkspaceBusyError, match="(?s)echo bad.*stop_processes=True"):
                 await sandbox.rewind(good)
-            rewound = await sandbox.rewind(good, stop_processes=True)
+            with pytest.warns(WorkspaceWarning, match="NotRewound: app"):
+                rewound = await sandbox.rewind(good, stop_processes=True)
             assert "echo bad" in rewound.stopped[0].command
             seen = await sandbox.commands.run("echo $(cat state /mnt/datalayer/app/file /etc/hostname) $API_KEY")
             assert seen.stdout == f"goodkept {pod} {ada.key}\n"
