@@ -66,7 +66,8 @@ class Rewind:
             lambda t: self._check_kept(goals[t], t),
             lambda t, _: self._call().history.rewind(session.workspace_at(t), goals[t], session.user),
         )
-        left = [t for t in session.other_workspaces(targets[0]) if t != HOME_TARGET] if target is None else []
+        is_default = target is None and targets[0] == session.workdir()  # another's checkpoint is a choice too
+        left = [t for t in session.other_workspaces(targets[0]) if t != HOME_TARGET] if is_default else []
         for other in left:
             if await self._has_changed(other, others.get(other), targets[0], checkpoint):
                 warn(mount_error("NotRewound", "this workspace keeps its changes since the checkpoint", other))
