@@ -49,8 +49,6 @@ class Rewind:
         if target is None or isinstance(target, str):
             return [self._session.target_of(target, checkpoint)]
         check_types("target", target, str, 'Pass a target or a list of them, such as ["app", "lib"].')
-        if not target:
-            raise invalid_argument("target", "the list is empty")
         return [self._session.target_of(t) for t in dict.fromkeys(target)]
 
     async def to_checkpoint(self, checkpoint: Checkpoint | int, target: Targets) -> Rewound:
