@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from agent import read_head, workspace_directory
+from agent import read_head, save_files, workspace_directory
 from cluster import NAMESPACE, Cluster, Json, adas, built, until
 from k8s_agent_sandbox.models import SandboxdInClusterConnectionConfig
 from kubernetes import config
@@ -323,6 +323,15 @@ def test_a_sandbox_that_sleeps_keeps_its_home(served: Cluster, sandboxes: Any, m
     sandbox.suspend()
     wake(sandbox)
     assert ([list(agent.granted()) for agent in warm.agents.values()], sandbox.home) == ([["app"]], None)
+
+
+def test_a_fork_of_a_checkpoint_gets_the_present_home(served: Cluster, sandboxes: Any, warm: WarmPool) -> None:
+    sandbox = start(sandboxes, warm, idle_timeout=3600)
+    before = sandbox.checkpoint()
+    save_files(served, sandbox.home, tool="installed later")
+    fork = sandbox.fork(before)
+    start_of_home = served.call("GET", served.path("workspaces", adas(fork.home)))["spec"]["fork"]
+    assert start_of_home["checkpoint"] > before.others["agent"].number
 
 
 def test_another_request_for_the_target_of_home_wins(served: Cluster, sandboxes: Any, warm: WarmPool) -> None:

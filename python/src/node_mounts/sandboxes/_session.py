@@ -441,8 +441,8 @@ class Session:
         return self.request_for_fork(mounts, chosen | saved, self.workdir())
 
     async def _resolve(self, checkpoint: Checkpoint | int, timeout: float) -> dict[str, Checkpoint]:
-        """Returns a checkpoint by the target of its workspace."""
+        """Returns a checkpoint by its target, without `others`, which would give a fork the $HOME of that time."""
         target = self.target_of(None, checkpoint)
         workspace = self.workspace_at(target)
         kept = [checkpoint] if isinstance(checkpoint, Checkpoint) else await self.checkpoints(target, timeout)
-        return {target: find_checkpoint(kept, checkpoint, workspace)}
+        return {target: replace(find_checkpoint(kept, checkpoint, workspace), others={})}
